@@ -13,7 +13,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::ops::RangeInclusive;
 
 use log::{info, warn};
-use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::location::Location;
@@ -23,6 +22,7 @@ use crate::rpc::limits::{ServerLimits, http_limits};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::Identity;
 use crate::shutdown::Shutdown;
+use crate::sys::Mutex;
 
 /// The first port of the original's networks.
 pub const FIRST_PORT: u16 = 9900;

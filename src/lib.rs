@@ -62,7 +62,7 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | [`sys`] | the clocks |
+//! | [`sys`] | clocks, randomness, threads, locks, sockets: what a simulator replaces |
 //! | [`location`] | addresses, which are the names of nodes |
 //! | [`hash_ring`] | the ring: who owns a key |
 //! | [`error`] | errors by their meaning for the caller |
@@ -95,9 +95,11 @@
 //! connect can call nearly everything; with one, everyone who has a certificate of the
 //! network's CA.
 
-#![warn(clippy::disallowed_methods)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod bulk;
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod cli;
 pub mod client;
 pub mod discover;
@@ -116,6 +118,7 @@ pub mod node;
 pub mod parallel;
 pub mod plural;
 #[doc(hidden)]
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod programs;
 pub mod retry;
 pub mod rpc;

@@ -8,12 +8,13 @@
 //! port.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::locator;
+use crate::sys::resolve;
 
 /// The longest address, in bytes: that of a DNS name.
 pub const MAX_ADDRESS: usize = 255;
@@ -83,7 +84,7 @@ impl Location {
     /// # Errors
     /// The resolver's.
     pub fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
-        let mut sockets: Vec<SocketAddr> = (self.address(), self.port).to_socket_addrs()?.collect();
+        let mut sockets = resolve(self.address(), self.port)?;
         sockets.sort_by_key(SocketAddr::is_ipv6);
         Ok(sockets)
     }

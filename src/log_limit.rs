@@ -6,10 +6,9 @@ use std::fmt;
 use std::time::Duration;
 
 use log::warn;
-use parking_lot::Mutex;
 
 use crate::plural::counted;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// Lines logged in a second. Further ones are counted.
 const MAX_LINES: u32 = 20;

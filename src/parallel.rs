@@ -1,8 +1,6 @@
 //! `parallel_map`: applies a function to several items at the same time.
 
-use std::thread;
-
-use parking_lot::Mutex;
+use crate::sys::{Mutex, thread};
 
 /// The results of `apply` for all `items`, at most `parallel` of them at a time, in no
 /// particular order.

@@ -1,12 +1,11 @@
 //! Pauses between retries, with jitter, so that callers that failed together do not retry
 //! together; and retries of what needs a name to resolve.
 
-use std::thread;
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::membership::Rng;
-use crate::sys::{Instant, random_bits};
+use crate::sys::{Instant, random_bits, thread};
 
 /// A pause between half of `base` and one and a half times `base`.
 pub fn jittered(base: Duration) -> Duration {

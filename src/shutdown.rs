@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use crate::sys::{Condvar, Mutex};
 
 /// A flag that is set once, by any thread, for example on ctrl-C or by `die()`.
 ///

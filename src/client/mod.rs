@@ -7,7 +7,6 @@ mod router;
 pub(crate) mod topology;
 
 use std::cell::Cell;
-use std::thread;
 use std::time::Duration;
 
 use log::debug;
@@ -27,7 +26,7 @@ use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::{from_request, refused};
 use crate::store::write_forwarder::ANY_GENERATION;
-use crate::sys::Instant;
+use crate::sys::{Instant, thread};
 
 /// Longer than a node retries before it refuses, so that the client receives the reason.
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 12_000);

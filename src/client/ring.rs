@@ -11,8 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::open_write::{Late, OpenWrite, Unwritten, WriteResults, is_late};
 use super::router::Router;
 use super::topology::{Access, Target};
@@ -31,7 +29,7 @@ use crate::store::types::{Client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::{from_request, refused};
 use crate::store::write_forwarder::{ANY_GENERATION, ForwardedWrite, WriteForwarder};
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// The most bytes of keys in a page of a listing.
 const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;

@@ -6,11 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use log::debug;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE, Target, Topology};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
@@ -23,7 +21,7 @@ use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, NodeId};
 use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex, MutexGuard, thread};
 
 /// For a node that forwards calls: longer than it retries before it refuses.
 const PROXY_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 12_000);

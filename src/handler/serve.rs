@@ -1,7 +1,5 @@
 //! [`serve()`] and [`serve_base()`]: run a service until it is asked to stop.
 
-use std::thread;
-
 use log::{info, warn};
 use thrift::server::TProcessor;
 
@@ -12,6 +10,7 @@ use crate::location::Location;
 use crate::membership::Event;
 use crate::rpc::dispatch::Methods;
 use crate::rpc::server::ServerHandle;
+use crate::sys::thread;
 
 /// Serves a handler of an interface that extends `locator.Base`, until its
 /// [`Shutdown`](crate::shutdown::Shutdown) is requested, for example by `die()`.

@@ -7,9 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// The most answers kept.
 const MAX_ANSWERS: usize = 64;

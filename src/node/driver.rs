@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread;
 use std::time::Duration;
 
 use log::{debug, warn};
@@ -17,6 +16,7 @@ use crate::membership::{
     Action, Event, Failure, Gossip, Membership, Now, Outcome, Reply, Request, config,
 };
 use crate::rpc::dialer::{Input, Output, Timeouts};
+use crate::sys::thread;
 
 /// A client of a peer.
 pub(super) type Peer = LocatorSyncClient<Input, Output>;

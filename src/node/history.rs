@@ -8,11 +8,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
-
 use super::Node;
 use crate::locator::{Event, Events};
-use crate::sys::{Instant, wait_while};
+use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// Events kept before the oldest is dropped.
 const MAX_EVENTS: usize = 1_000;

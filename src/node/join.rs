@@ -5,8 +5,8 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::slice;
 use std::time::Duration;
-use std::{slice, thread};
 
 use log::info;
 
@@ -19,7 +19,7 @@ use crate::location::Location;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
 use crate::membership::{Event, Gossip, Status};
 use crate::plural::counted;
-use crate::sys::{Instant, random_bits};
+use crate::sys::{Instant, random_bits, thread};
 
 /// How long a peer that refuses connections is retried: it may be just starting.
 const START_TIMEOUT: Duration = Duration::from_secs(3);

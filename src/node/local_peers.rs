@@ -16,9 +16,8 @@ use std::net::{IpAddr, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use parking_lot::Mutex;
-
 use crate::location::Location;
+use crate::sys::Mutex;
 
 /// What one node knows of the processes on its host.
 pub(super) struct LocalPeers {

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Acquire, Ordering::Release};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Node;
 use super::activity::Activity;
@@ -18,7 +16,7 @@ use crate::endpoint::Endpoint;
 use crate::hash_ring::HashRing;
 use crate::location::Location;
 use crate::membership::{Config, Event, Membership, Now, Tags};
-use crate::sys::{Instant, random_bits, unix_time};
+use crate::sys::{Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time};
 
 /// A node that has heard no other member for this time may have been declared down: it is
 /// isolated. Less than the time that the others need to declare it down.

@@ -14,14 +14,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process;
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
-
 use crate::location::Location;
-use crate::sys::Instant;
+use crate::sys::{Condvar, Instant, Mutex, mpsc, thread};
 
 /// While a call takes longer than this, a thread that submits an item makes the next call.
 const MAX_WAIT: Duration = Duration::from_millis(20);
@@ -302,6 +299,9 @@ impl<Q: Item, A> Queue<Q, A> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
     use super::*;
 
     impl Item for u32 {

@@ -17,7 +17,7 @@
 //! network, so the network counts as one address.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -27,9 +27,9 @@ const NETWORK_BITS: u32 = 64;
 
 /// The open connections, each a `T`, by their numbers. Guarded by its owner.
 pub(crate) struct ConnectionTable<T> {
-    entries: HashMap<u64, Entry<T>>,
+    entries: BTreeMap<u64, Entry<T>>,
     /// The number of connections by address group.
-    by_address: HashMap<IpAddr, usize>,
+    by_address: BTreeMap<IpAddr, usize>,
 }
 
 struct Entry<T> {
@@ -54,8 +54,8 @@ impl<T> Entry<T> {
 impl<T> Default for ConnectionTable<T> {
     fn default() -> ConnectionTable<T> {
         ConnectionTable {
-            entries: HashMap::new(),
-            by_address: HashMap::new(),
+            entries: BTreeMap::new(),
+            by_address: BTreeMap::new(),
         }
     }
 }

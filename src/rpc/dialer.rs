@@ -6,11 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
-
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::Error;
 use crate::location::Location;
@@ -19,7 +16,7 @@ use crate::retry::until_resolved;
 use crate::rpc::message::client_protocols;
 use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::Identity;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex, MutexGuard, TcpStream};
 
 pub use crate::rpc::message::{Input, Output, limits};
 

@@ -5,10 +5,7 @@
 //! two separately.
 
 use std::io::{self, ErrorKind};
-use std::os::fd::AsFd;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use thrift::TransportErrorKind;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol};
 
@@ -16,7 +13,7 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::message::{Input, Output};
 use crate::rpc::pool::{Pool, PooledConnection};
-use crate::sys::Instant;
+use crate::sys::{Instant, wait_readable};
 
 /// The input of a client that only sends.
 pub type EmptyInput = TBinaryInputProtocol<io::Empty>;
@@ -140,25 +137,19 @@ type InFlight<C> = (usize, PooledConnection<C>, Instant);
 /// Blocks until calls need attention: their replies have started to arrive, or (false) their
 /// deadlines have passed. Returns their positions, the last one first.
 fn poll_ready<C>(in_flight: &[InFlight<C>]) -> Vec<(usize, bool)> {
-    let streams = in_flight.iter().map(|(_, call, _)| call.stream.as_fd());
-    let mut fds: Vec<PollFd<'_>> = streams
-        .map(|stream| PollFd::new(stream, PollFlags::POLLIN))
-        .collect();
     let deadlines = in_flight.iter().map(|(_, _, deadline)| *deadline);
     let first = deadlines.min().unwrap_or_else(Instant::now);
     loop {
-        // Rounded up to a whole millisecond.
-        let left = first.saturating_duration_since(Instant::now()).as_millis() + 1;
-        let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        let polled = poll(&mut fds, left);
-        if polled == Err(Errno::EINTR) {
+        let streams = in_flight.iter().map(|(_, call, _)| &*call.stream);
+        let polled = wait_readable(streams, first.saturating_duration_since(Instant::now()));
+        if matches!(&polled, Err(e) if e.kind() == ErrorKind::Interrupted) {
             continue;
         }
         let now = Instant::now();
-        let state = |at: usize| match fds[at].any() {
+        let state = |at: usize| match &polled {
             // If polling fails, a read reports it within the stream's own timeout.
-            _ if polled.is_err() => Some((at, true)),
-            Some(true) => Some((at, true)),
+            Err(_) => Some((at, true)),
+            Ok(is_readable) if is_readable[at] => Some((at, true)),
             _ => (now >= in_flight[at].2).then_some((at, false)),
         };
         return (0..in_flight.len()).rev().filter_map(state).collect();

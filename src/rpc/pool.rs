@@ -5,21 +5,17 @@
 //! the parent was in a call at that moment: else the child may wait for a lock for ever.
 
 use std::collections::BTreeMap;
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use nix::libc::linger;
-use nix::sys::socket::{setsockopt, sockopt};
-use parking_lot::Mutex;
-
 use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::message::{Input, Output, client_protocols};
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex, TcpStream, reset_on_close};
 
 /// Connections with clients `C`, several to each location. Shared by threads; a call has a
 /// connection to itself.
@@ -125,13 +121,8 @@ impl<C> Pool<C> {
         };
         busy.swap_remove(used);
         if !is_reusable {
-            // It ends by a reset when it is closed, so that the kernel does not go on sending a
-            // request whose caller has given up. It may be closed already.
-            let reset = linger {
-                l_onoff: 1,
-                l_linger: 0,
-            };
-            let _ = setsockopt(&connection.stream, sockopt::Linger, &reset);
+            // The kernel must not go on sending a request whose caller has given up.
+            reset_on_close(&connection.stream);
         } else if idle.len() < Self::MAX_IDLE {
             idle.push(PooledConnection {
                 is_reused: true,

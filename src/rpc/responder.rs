@@ -9,17 +9,12 @@
 //! a thread of its own.
 
 use std::net::Shutdown;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
-
-use nix::errno::Errno;
-use nix::sys::socket::{MsgFlags, send};
-use parking_lot::{Condvar, Mutex};
 
 use crate::rpc::method_times::CallTime;
 use crate::rpc::stream::Stream;
+use crate::sys::{Condvar, Mutex, send_now, thread};
 
 /// Calls of one connection whose replies other threads send: one at a time. Dropped by the connection's
 /// thread, it waits for the reply.
@@ -89,11 +84,7 @@ impl Responder {
         };
         // Locked while it sends: the next call may arrive before the system returns here.
         let mut is_open = call.is_open.lock();
-        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        let sent = match send(call.stream.tcp.as_raw_fd(), message, flags) {
-            Err(Errno::EAGAIN) => Ok(0),
-            sent => sent,
-        };
+        let sent = send_now(&call.stream.tcp, message);
         if let Ok(sent) = sent
             && sent < message.len()
         {
@@ -141,6 +132,7 @@ impl Deferred {
 mod tests {
     use std::io::Read;
     use std::net::{TcpListener, TcpStream};
+    use std::thread;
 
     use super::*;
     use crate::rpc::method_times::MethodTimes;
@@ -150,7 +142,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().unwrap();
-        let (tcp, tls) = (Arc::new(stream), None);
+        let (tcp, tls) = (Arc::new(crate::sys::TcpStream::Real(stream)), None);
         let timeout = Duration::from_millis(500);
         tcp.set_write_timeout(Some(timeout)).unwrap();
         (DeferredReplies::new(Stream { tcp, tls }, timeout), peer)

@@ -21,14 +21,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread;
 use std::time::Duration;
 
 use log::{debug, warn};
-use nix::sys::socket::Backlog;
 use thrift::server::TProcessor;
 
 use crate::diststore::ServerStats;
@@ -39,6 +37,7 @@ use crate::rpc::server_state::{Closing, Connection, ServerState};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::timed::linger;
 use crate::rpc::tls::identity::Identity;
+use crate::sys::{self, TcpListener, TcpStream, thread};
 
 /// Stack of a connection's thread, in bytes. Only used pages take memory.
 const STACK: usize = 1024 * 1024;
@@ -218,11 +217,7 @@ fn listen(addresses: &[IpAddr], port: u16) -> io::Result<Vec<TcpListener>> {
             Some(first) => first.local_addr()?.port(),
             None => port,
         };
-        let listener = TcpListener::bind((*address, port))?;
-        // The standard library queues 128 connections. A host retries beyond that after a
-        // second, which is longer than gossip waits.
-        nix::sys::socket::listen(&listener, Backlog::MAXCONN)?;
-        listeners.push(listener);
+        listeners.push(sys::listen(SocketAddr::new(*address, port))?);
     }
     Ok(listeners)
 }

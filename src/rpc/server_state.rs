@@ -2,12 +2,11 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Shutdown as Direction, SocketAddr, TcpStream};
+use std::net::{IpAddr, Shutdown as Direction, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use log::{debug, warn};
-use parking_lot::{Condvar, Mutex};
 
 use crate::log_limit::LogLimiter;
 use crate::plural::counted;
@@ -19,6 +18,7 @@ use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::Identity;
 use crate::rpc::tunnel::Tunnels;
 use crate::shutdown::Shutdown;
+use crate::sys::{Condvar, Mutex, TcpStream};
 
 /// The limits, the open connections, the counters and the stop switch of one server.
 #[derive(Default)]

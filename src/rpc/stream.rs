@@ -1,12 +1,13 @@
 //! `Stream`: the bytes of one connection, over plain TCP or TLS.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::rpc::timed::{Timed, name_timeout};
 use crate::rpc::tls::stream::TlsStream;
+use crate::sys::TcpStream;
 
 /// Both directions of a connection. Clones are the same connection.
 #[derive(Clone)]

@@ -1,10 +1,10 @@
 //! `Timed`: a TCP stream until a deadline.
 
 use std::io::{self, IoSlice, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::time::Duration;
 
-use crate::sys::Instant;
+use crate::sys::{Instant, TcpStream};
 
 /// The most bytes that [`linger`] reads: more than a largest message has. 20 MiB.
 const MAX_LINGER: u64 = 20 * 1024 * 1024;

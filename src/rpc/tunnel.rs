@@ -7,13 +7,11 @@
 
 use std::cell::Cell;
 use std::io::{self, Read};
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
 use crate::rpc::stream::Stream;
+use crate::sys::wait_readable;
 
 /// The most tunnels through one server. They are kept connections of the members whose links are
 /// cut, so a network of dozens of nodes needs few.
@@ -59,17 +57,13 @@ impl Tunnels {
             return Err(io::Error::other(format!("{MAX_TUNNELS} tunnels are open")));
         }
         other.write_all(read, write_timeout)?;
-        let timeout = PollTimeout::try_from(idle_timeout).unwrap_or(PollTimeout::MAX);
         let mut buffer = vec![0; BUFFER_SIZE];
         loop {
-            let [from_one, from_other] = {
-                let tcp = [&one.tcp, &other.tcp];
-                let mut sockets = tcp.map(|tcp| PollFd::new(tcp.as_fd(), PollFlags::POLLIN));
-                if poll(&mut sockets, timeout)? == 0 {
-                    return Ok(());
-                }
-                sockets.map(|socket| socket.any() == Some(true))
-            };
+            let is_readable = wait_readable([&*one.tcp, &*other.tcp].into_iter(), idle_timeout)?;
+            let (from_one, from_other) = (is_readable[0], is_readable[1]);
+            if !from_one && !from_other {
+                return Ok(());
+            }
             let is_open = (!from_one || copy(&mut one, &other, &mut buffer, write_timeout)?)
                 && (!from_other || copy(&mut other, &one, &mut buffer, write_timeout)?);
             if !is_open {
@@ -106,7 +100,7 @@ mod tests {
 
     fn plain(stream: TcpStream) -> Stream {
         Stream {
-            tcp: Arc::new(stream),
+            tcp: Arc::new(crate::sys::TcpStream::Real(stream)),
             tls: None,
         }
     }

@@ -3,7 +3,6 @@
 mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
 use std::time::Duration;
 
 use crate::diststore::{NodeStats, Phase, TStoreSyncClient};
@@ -17,6 +16,7 @@ use crate::rpc::dialer::Dialer;
 use crate::status::{PARALLEL, call};
 use crate::store::placement::{zone_of, zones};
 use crate::store::types::unix_millis;
+use crate::sys::thread;
 
 /// The pause before nodes are asked again, to measure how fast a rebalance is.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -3,7 +3,6 @@
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread;
 use std::time::Duration;
 
 use log::{debug, info, warn};
@@ -24,7 +23,7 @@ use crate::membership::{Event, EventKind};
 use crate::node::Node;
 use crate::plural::counted;
 use crate::rpc::dispatch::FastPath;
-use crate::sys::Instant;
+use crate::sys::{Instant, thread};
 
 /// The service type of a store.
 pub const SERVICE: &str = "diststore.Store";

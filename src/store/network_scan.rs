@@ -10,20 +10,19 @@
 //!
 //! Memory: a page of each node, or one stripe, which is a 256th of what is read.
 
-use std::thread;
 use std::time::Duration;
 
 use log::{debug, warn};
 
 use super::placement::{Key, Placement};
 use super::table::{Cursor, STRIPES, stripe_of};
-use super::throttle::{work, yield_to_clients};
+use super::throttle::yield_to_clients;
 use super::types::Client;
 use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::parallel::parallel_map;
-use crate::sys::Instant;
+use crate::sys::{Instant, processor_time, thread};
 
 /// How long a program waits until a chunk can be read.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -102,7 +101,7 @@ impl<'a, N: Network> NetworkScan<'a, N> {
     pub fn next_chunk(&mut self, deadline: impl Into<Instant>) -> Result<Option<Chunk>, Error> {
         let deadline = deadline.into();
         let (began, mut has_told) = (Instant::now(), false);
-        let before = work();
+        let before = processor_time();
         let mut why = Error::NoPeer("not all keys could be read in time".into());
         while self.next < STRIPES {
             if Instant::now() >= deadline {

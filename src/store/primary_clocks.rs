@@ -10,10 +10,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::placement::NodeId;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// After this time a clock is asked for again: two clocks drift apart by a few milliseconds in it.
 const MAX_AGE: Duration = Duration::from_secs(60);

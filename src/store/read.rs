@@ -1,7 +1,6 @@
 //! Reading keys: from this node's table, or from another owner.
 
 use std::collections::BTreeSet;
-use std::thread;
 use std::time::Duration;
 
 use log::debug;
@@ -13,7 +12,7 @@ use super::store::Store;
 use super::types::{Refusal, unix_millis};
 use super::versions::Entry;
 use crate::diststore::TStoreSyncClient;
-use crate::sys::Instant;
+use crate::sys::{Instant, thread};
 
 /// The most bytes of values in one reply. The keys beyond it are left to another call, so that
 /// a message is never too large, whatever its first value is.

@@ -13,13 +13,13 @@ use super::rebalance::Pull;
 use super::store::Store;
 use super::sweeper::Sweeper;
 use super::table::{BUCKETS, PAGE, Page, SMALL_PAGE, STRIPES, bucket_of};
-use super::throttle::{work, yield_to_clients};
+use super::throttle::yield_to_clients;
 use super::wire::from_page;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::retry::jittered;
-use crate::sys::Instant;
+use crate::sys::{Instant, processor_time};
 
 /// The puller checks for work this often when everything is settled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -78,11 +78,11 @@ impl Store {
         let slowly = self.should_pull_slowly();
         let parallel = if slowly { 1 } else { PARALLEL };
         parallel_map(sources, parallel, |source| {
-            let mut before = work();
+            let mut before = processor_time();
             while self.should_pull_slowly() == slowly && self.pull_page(source) {
                 if slowly {
                     yield_to_clients(before);
-                    before = work();
+                    before = processor_time();
                 }
             }
         });
@@ -115,7 +115,7 @@ impl Store {
         };
         self.add_digests(source, &mut pull);
         #[cfg(feature = "testing")]
-        std::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
+        crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
         let page = self
             .peers
             .call(&source.location, |client| client.pull((&pull).into()));

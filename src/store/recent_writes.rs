@@ -18,10 +18,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use parking_lot::Mutex;
-
 use super::types::ATTEMPT_LIFETIME_MS;
-use crate::sys::random_bits;
+use crate::sys::{Mutex, MutexGuard, random_bits};
 
 /// Names one write among all. Both numbers are random; the writes of one call may have successive
 /// `number`s. A client of an older version keeps its `origin`.
@@ -268,7 +266,7 @@ impl RecentWrites {
             .for_each(|shard| *shard.lock() = Shard::default());
     }
 
-    fn shard(&self, id: WriteId) -> parking_lot::MutexGuard<'_, Shard> {
+    fn shard(&self, id: WriteId) -> MutexGuard<'_, Shard> {
         self.shards[(id.origin ^ id.number) as usize % SHARDS].lock()
     }
 }

@@ -1,7 +1,5 @@
 //! Keeping copies of the writes that other nodes execute as primaries.
 
-use parking_lot::{ArcMutexGuard, RawMutex};
-
 use super::durable::row::Change;
 use super::placement::{Key, NodeId};
 use super::rebalance::Rule;
@@ -10,7 +8,7 @@ use super::table::Applied;
 use super::unfinished_copies::{Copies, UnfinishedCopy};
 use super::wire::{from_copy, to_read_result};
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
-use crate::sys::Instant;
+use crate::sys::{ArcMutexGuard, Instant, RawMutex};
 
 /// The copies of one coordinator.
 type Unfinished = ArcMutexGuard<RawMutex, Copies>;

@@ -14,9 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
-use parking_lot::Mutex;
-
 use super::versions::{writer_of, written_at};
+use crate::sys::Mutex;
 
 /// The time in which a member is declared down, in milliseconds.
 const DETECTION_MS: i64 = 5_000;

@@ -23,12 +23,10 @@ use std::sync::atomic::{
     Ordering::Release,
 };
 use std::sync::{Arc, OnceLock, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use log::debug;
-use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::durable::committer::{Disk, Ticket};
 use super::durable::directory::Directory;
@@ -60,7 +58,7 @@ use crate::node::Node;
 use crate::retry::jittered;
 use crate::rpc::pool::Pool;
 use crate::shutdown::Shutdown;
-use crate::sys::Instant;
+use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread::JoinHandle};
 
 /// The pause between two attempts of a call, unless the rebalance changes before.
 const RETRY: Duration = Duration::from_millis(10);

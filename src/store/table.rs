@@ -17,10 +17,9 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use super::placement::Key;
 use super::versions::{Entry, Value, written_at};
+use crate::sys::{Mutex, MutexGuard};
 
 /// Stripes of a table: enough that threads rarely meet in one, few enough that an empty
 /// table is small.

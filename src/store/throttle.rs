@@ -2,13 +2,9 @@
 //! rebalance that uses the whole machine would slow every client down.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::thread;
 use std::time::Duration;
 
-use nix::time::ClockId;
-use parking_lot::Mutex;
-
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex, processor_time, thread};
 
 /// Calls are counted over windows of this length.
 const WINDOW: Duration = Duration::from_millis(100);
@@ -21,16 +17,10 @@ const BUSY_CALLS: u64 = 20;
 /// thread for it. Its source works about as long: so copying takes a sixteenth of one core.
 const PAUSE_PER_WORK: u32 = 30;
 
-/// The processor time that this thread has taken. Not that for which it waited: where clients keep a
-/// host busy, that is most of the time of a page.
-pub(super) fn work() -> Duration {
-    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
-    time.map(Duration::from).unwrap_or_default()
-}
-
 /// Pauses after a page before which this thread had worked so much, while clients keep nodes busy.
+/// Time in which it waited does not count: on a busy host that is most of the time of a page.
 pub(super) fn yield_to_clients(before: Duration) {
-    thread::sleep(work().saturating_sub(before) * PAUSE_PER_WORK);
+    thread::sleep(processor_time().saturating_sub(before) * PAUSE_PER_WORK);
 }
 
 /// Counts the calls of clients, made to this node or forwarded by another.

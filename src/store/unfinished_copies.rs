@@ -11,15 +11,14 @@
 //! (Katsarakis et al., "Hermes: a Fast, Fault-Tolerant and Linearizable Replication Protocol",
 //! ASPLOS 2020, section 3).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-
-use parking_lot::{ArcMutexGuard, Mutex, RawMutex};
 
 use super::placement::NodeId;
 use super::recent_writes::{WriteId, WriteOutcome};
 use super::table::Held;
 use super::versions::Entry;
+use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 
 /// A copy that may not be finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +62,7 @@ impl UnfinishedCopy {
 #[derive(Debug, Default)]
 pub struct UnfinishedCopies {
     /// Held for a look-up.
-    by_coordinator: Mutex<HashMap<NodeId, Arc<Mutex<Copies>>>>,
+    by_coordinator: Mutex<BTreeMap<NodeId, Arc<Mutex<Copies>>>>,
 }
 
 /// The unfinished copies of one coordinator.

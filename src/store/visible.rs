@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::store::Store;
@@ -13,6 +12,7 @@ use crate::http::metrics::Metrics;
 use crate::node::Node;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
+use crate::sys::Mutex;
 
 /// A store as a source of what is shown.
 pub(super) struct VisibleStore {

@@ -1,7 +1,5 @@
 //! Writing keys: each write is brought to its primary, as often as it takes, and takes effect once.
 
-use std::sync::mpsc;
-
 use super::key_writes::{Condition, WriteReply, WriteRequest};
 use super::limits::MAX_VALUE;
 use super::open_writes::{LATE, OnDone, OpenWrite};
@@ -12,7 +10,7 @@ use super::types::{Mutation, Refusal};
 use super::versions::Value;
 use super::write_forwarder::ForwardedWrite;
 use crate::rpc::batcher::OnReply;
-use crate::sys::Instant;
+use crate::sys::{Instant, mpsc};
 
 impl Store {
     /// Writes `value`, or deletes the key without one. Returns when the write is in place on

@@ -7,10 +7,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
-
 use super::placement::Key;
-use crate::sys::{Instant, wait_while};
+use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// Parts of the set of locked keys: enough that threads rarely meet in one.
 const SHARDS: usize = 64;

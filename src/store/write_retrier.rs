@@ -2,13 +2,12 @@
 //! the primary has died. It runs only while there are any.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread;
 use std::time::Duration;
 
 use super::open_writes::OpenWrite;
 use super::store::Store;
 use crate::retry::jittered;
-use crate::sys::Instant;
+use crate::sys::{Instant, thread};
 
 /// The pause before another attempt.
 const RETRY: Duration = Duration::from_millis(10);

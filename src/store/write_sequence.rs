@@ -6,11 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use parking_lot::{Condvar, Mutex};
-
 use super::placement::NodeId;
 use super::versions::next_version;
-use crate::sys::{Instant, wait_while};
+use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// The numbers of the writes of one process, from 1 on. Shared by threads.
 #[derive(Debug)]

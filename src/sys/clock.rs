@@ -14,10 +14,23 @@ pub use boot::Instant;
 pub use std::time::Instant;
 
 /// The time since 1970 by the wall clock, which may be wrong and may step. Zero before 1970.
-#[allow(clippy::disallowed_methods)]
 pub fn unix_time() -> Duration {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+        return kernel.unix_time();
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.unwrap_or_default()
+}
+
+/// The processor time that this thread has taken.
+pub(crate) fn processor_time() -> Duration {
+    #[cfg(feature = "testing")]
+    if crate::sys::simulated::kernel::KERNEL.get().is_some() {
+        return Duration::ZERO;
+    }
+    let time = nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    time.map(Duration::from).unwrap_or_default()
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -35,6 +48,10 @@ mod boot {
     impl Instant {
         /// The current moment.
         pub fn now() -> Instant {
+            #[cfg(feature = "testing")]
+            if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+                return Instant(kernel.uptime());
+            }
             let now = ClockId::CLOCK_BOOTTIME.now();
             Instant(now.expect("Linux has this clock since 2.6.39").into())
         }
@@ -88,7 +105,6 @@ mod boot {
     }
 
     impl From<time::Instant> for Instant {
-        #[allow(clippy::disallowed_methods)]
         fn from(other: time::Instant) -> Instant {
             let (now, other_now) = (Instant::now(), time::Instant::now());
             let age = other_now.saturating_duration_since(other);

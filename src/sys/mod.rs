@@ -1,9 +1,37 @@
-//! `sys`: what the library takes from the system that it runs on. Nothing else in it asks a clock, or for randomness.
+//! `sys`: what a node or a client takes from the system that it runs on: clocks, randomness, threads,
+//! locks and sockets.
+//!
+//! In a release these are the types of the standard library and of parking_lot. With the feature
+//! `testing` they are wrappers (`simulated`) that call a simulator if the process has one. A thread
+//! that waited in any other way would stop the simulation, so `.ci/clippy.toml` forbids that.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod clock;
+mod net;
 mod random;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod simulated;
 mod wait;
 
+pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
+pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use random::random_bits;
 pub(crate) use wait::wait_while;
+
+#[cfg(feature = "testing")]
+pub(crate) use simulated::{
+    locks::{Condvar, Mutex},
+    mpsc,
+    net::{TcpListener, TcpStream, listen, reset_on_close, resolve, send_now, wait_readable},
+    thread,
+};
+#[cfg(not(feature = "testing"))]
+pub(crate) use {
+    net::{listen, reset_on_close, resolve, send_now, wait_readable},
+    parking_lot::{Condvar, Mutex},
+    std::net::{TcpListener, TcpStream},
+    std::{sync::mpsc, thread},
+};

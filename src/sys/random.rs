@@ -6,6 +6,10 @@
 /// # Panics
 /// If the kernel has none: then TLS cannot work either.
 pub(crate) fn random_bits() -> u128 {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+        return kernel.random_bits();
+    }
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).expect("the kernel gives random bytes");
     u128::from_ne_bytes(bytes)

@@ -1,8 +1,6 @@
 //! Waiting for a condition until a moment by this library's clock.
 
-use parking_lot::{Condvar, MutexGuard};
-
-use super::Instant;
+use super::{Condvar, Instant, MutexGuard};
 
 /// Waits while `is_waiting` is true, until `deadline` at most. Returns whether it became false.
 pub(crate) fn wait_while<T>(

@@ -19,13 +19,12 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use log::warn;
-use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -44,7 +43,7 @@ use crate::plural::counted;
 use crate::rpc::timed::Timed;
 use crate::rpc::tls::errors::certificate_problem;
 use crate::rpc::tls::stream::TlsStream;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex, TcpStream};
 
 /// One day.
 const DAY: Duration = Duration::from_secs(24 * 3600);

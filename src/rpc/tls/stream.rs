@@ -14,15 +14,14 @@
 //! whether it is complete.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rustls::Connection;
 
 use crate::rpc::timed::{Timed, linger};
 use crate::rpc::tls::errors::describe;
+use crate::sys::{Mutex, TcpStream};
 
 /// How long a rejected peer may take to read the alert.
 const REJECT_TIMEOUT: Duration = Duration::from_millis(500);

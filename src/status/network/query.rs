@@ -8,7 +8,6 @@
 //! large network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
 use std::time::Duration;
 
 use super::{Agreement, NetworkStatus, Reply, live};
@@ -19,6 +18,7 @@ use crate::membership::{Gossip, MemberTable};
 use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
 use crate::status::{PARALLEL, call};
+use crate::sys::thread;
 
 /// How many times members that were not known before are asked. In a network that is not
 /// partitioned the first reply names all of them.

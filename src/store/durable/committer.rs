@@ -17,18 +17,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
 
 use log::warn;
 use nix::sys::statvfs::statvfs;
-use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::engine::{Engine, SyncMode};
 use super::row::Change;
 use crate::store::placement::Key;
 use crate::store::types::Refusal;
-use crate::sys::{Instant, wait_while};
+use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
 
 /// The most bytes that wait. Who appends more waits until they are less.
 const MAX_WAITING: usize = 64 * 1024 * 1024;
@@ -255,7 +253,8 @@ impl Committer {
             if looks == LOOKS {
                 let (path, patience) = (self.path.display(), self.patience);
                 let reason = format!("the disk of {path} has not answered for {patience:?}");
-                MutexGuard::unlocked(queue, || self.fail(reason));
+                self.failure.get_or_init(|| reason);
+                self.committed.notify_all();
             }
         }
         !is_waiting(queue)

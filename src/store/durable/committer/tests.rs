@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::thread;
 
 use super::*;
 use crate::store::durable::engine::OnStored;

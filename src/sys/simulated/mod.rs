@@ -1,0 +1,8 @@
+//! Threads, locks and sockets that call a simulated [`Kernel`](kernel::Kernel) if this process has
+//! one, and the system otherwise. They have those methods of the real types that the library uses.
+
+pub mod kernel;
+pub(crate) mod locks;
+pub(crate) mod mpsc;
+pub(crate) mod net;
+pub mod thread;

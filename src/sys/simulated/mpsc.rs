@@ -1,0 +1,58 @@
+//! A channel whose receiver is read to its end.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, SendError, TryRecvError};
+use std::time::Duration;
+
+use super::kernel::KERNEL;
+
+/// The receiver waits at the address of what both ends share.
+pub struct Sender<T>(mpsc::Sender<T>, Arc<()>);
+pub struct Receiver<T>(mpsc::Receiver<T>, Arc<()>);
+
+pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
+    let ((sender, receiver), shared) = (mpsc::channel(), Arc::new(()));
+    (Sender(sender, shared.clone()), Receiver(receiver, shared))
+}
+
+impl<T> Sender<T> {
+    pub fn send(&self, item: T) -> Result<(), SendError<T>> {
+        self.wake_receiver();
+        self.0.send(item)
+    }
+
+    /// It runs when this thread blocks next.
+    fn wake_receiver(&self) {
+        if let Some(kernel) = KERNEL.get() {
+            kernel.wake(Arc::as_ptr(&self.1).addr(), 1);
+        }
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Sender<T> {
+        Sender(self.0.clone(), self.1.clone())
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        self.wake_receiver();
+    }
+}
+
+impl<T> Iterator for Receiver<T> {
+    type Item = T;
+
+    fn next(&mut self) -> Option<T> {
+        let Some(kernel) = KERNEL.get() else {
+            return self.0.recv().ok();
+        };
+        loop {
+            match self.0.try_recv() {
+                Err(TryRecvError::Empty) => kernel.wait(Arc::as_ptr(&self.1).addr(), Duration::MAX),
+                received => return received.ok(),
+            };
+        }
+    }
+}
