@@ -3,6 +3,10 @@
 //! [`tsv`] is the file format, [`load`] and [`dump`] copy, [`progress`] counts.
 
 pub mod dump;
+pub(crate) mod json;
+pub mod keys;
+mod lines;
 pub mod load;
 pub mod progress;
+mod text;
 pub mod tsv;

@@ -1,15 +1,15 @@
 //! `storeget`: prints the values of keys.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::bulk::tsv::{decode_key, read_line};
+use crate::bulk::json::hex;
+use crate::bulk::keys::{Escapes, Keys};
 use crate::cli::{self, ClientOptions};
 use crate::client::{StoreClient, Versioned};
-use crate::error::Error;
 use crate::status::key::KeyStatus;
 use crate::sys::Instant;
 use clap::Parser;
@@ -26,7 +26,7 @@ struct Options {
     raw: bool,
 
     /// Print one JSON object a line: `key`, `found`, `version` (0: no value),
-    /// `expires_at` (null: never), the bytes as `hex`, and `value` if they are text
+    /// `expires_at` (null: never), the bytes as `hex`, and `value` if they are text; `key_hex` if the key is not
     /// (src/guide/schema/storeget.json)
     #[arg(long, conflicts_with = "raw")]
     json: bool,
@@ -35,7 +35,7 @@ struct Options {
     #[arg(long)]
     trace: bool,
 
-    /// Read keys from FILE too (`-`: stdin), one a line, with the escapes of `storedump`
+    /// Read keys from FILE too (`-`: stdin), one a line, as `storelist` prints them
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 
@@ -58,7 +58,9 @@ pub fn main() -> ExitCode {
         };
         let mut keys: Vec<Vec<u8>> = options.key.into_iter().map(OsString::into_vec).collect();
         if let Some(file) = options.keys_from {
-            keys.extend(read_keys(BufReader::new(cli::open(Some(&file))?.0))?);
+            for key in Keys::open(cli::open(Some(&file))?.0, Escapes::Decoded)? {
+                keys.push(key?);
+            }
         }
         let mut status = ExitCode::SUCCESS;
         for key in &keys {
@@ -85,28 +87,16 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// Reads a key from each line.
-fn read_keys(mut input: impl BufRead) -> Result<Vec<Vec<u8>>, Error> {
-    let (mut keys, mut line) = (Vec::new(), Vec::new());
-    while read_line(&mut input, &mut line).map_err(Error::Io)? {
-        let number = keys.len() + 1;
-        let key = decode_key(&line).map_err(|e| Error::Usage(format!("line {number}: {e}")))?;
-        keys.push(key.into_owned());
-    }
-    Ok(keys)
-}
-
 /// The JSON object of a pair. `hex` represents any bytes, `value` only text.
 fn json(key: &[u8], read: &Versioned) -> Value {
     let value = read.value.as_deref();
     let text = value.and_then(|bytes| std::str::from_utf8(bytes).ok());
-    let key = String::from_utf8_lossy(key);
     // Text, because many programs read numbers of this size inexactly.
     let (found, version) = (value.is_some(), read.version.to_string());
-    json!({ "key": key, "found": found, "version": version, "expires_at": read.expires_at,
-        "value": text, "hex": value.map(hex) })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    let mut object = json!({ "key": String::from_utf8_lossy(key), "found": found, "version": version,
+        "expires_at": read.expires_at, "value": text, "hex": value.map(hex) });
+    if str::from_utf8(key).is_err() {
+        object["key_hex"] = hex(key).into();
+    }
+    object
 }

@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use crate::bulk::tsv::escape;
+use crate::bulk::keys::encode;
 use crate::cli::{self, ClientOptions};
 use crate::client::ring::RingClient;
 use crate::diststore::ListedKey;
@@ -85,7 +85,7 @@ fn line(listed: &ListedKey, options: &Options) -> Vec<u8> {
         ..
     } = listed;
     let mut line = Vec::new();
-    escape(key, &mut line);
+    encode(key, &mut line);
     if options.json {
         let key = String::from_utf8_lossy(&line);
         let version = version.to_string();
