@@ -9,7 +9,8 @@
 //! | encrypt, and keep strangers out | [`tls`] |
 //! | see whether the store is whole | [`status`] |
 //! | have alarms, metrics, a page in the browser | [`monitoring`] |
-//! | back up, import, export, list keys | [`backup`] |
+//! | back up, list and delete keys | [`backup`] |
+//! | load CSV, TSV or JSON Lines | [`import`] |
 //! | keep keys on disk, and start again after a power cut | [`durability`] |
 //! | call a store from Rust, Python and other languages | [`clients`] |
 //! | put a Thrift service of your own on the network | [`services`] |
@@ -35,6 +36,6 @@ macro_rules! pages {
 }
 
 pages! {
-    all start programs joining operations tls status monitoring backup durability clients services
+    all start programs joining operations tls status monitoring backup import durability clients services
     consistency failures zones limits performance testing original design
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
+use super::format::{Pair, Parsed, ReadOptions, expiry};
+use super::lines::{NOT_UTF8, Sample};
 use super::tsv::decode_key;
 
 /// The members of an object, not parsed any further: a number keeps its digits.
@@ -13,7 +15,7 @@ pub(super) struct Object<'a>(BTreeMap<String, &'a RawValue>);
 
 impl<'a> Object<'a> {
     pub fn parse(line: &'a [u8]) -> Result<Object<'a>, String> {
-        serde_json::from_slice(line)
+        serde_json::from_str(str::from_utf8(line).or(Err(NOT_UTF8))?)
             .map(Object)
             .map_err(|e| match e.is_data() {
                 true => "this is not a JSON object".into(),
@@ -46,6 +48,44 @@ impl<'a> Object<'a> {
         }
     }
 
+    /// The pair of the object. None for a key that `storeget` did not find.
+    pub fn pair(&self, options: &ReadOptions) -> Parsed {
+        let column = |at| options.columns.get(at).map(String::as_str);
+        let key_name = column(0).unwrap_or("key");
+        let key = if key_name == "key" {
+            self.key()?
+        } else {
+            self.required(key_name)?
+        };
+        let mut expires_at = None;
+        let value = match column(1) {
+            Some(name) => self.required(name)?,
+            None if options.rest_as_json => {
+                let rest = self.0.iter().filter(|(name, _)| *name != key_name);
+                object_of(rest.map(|(name, json)| (name, json.get().to_owned())))
+            }
+            None if self.is_listed() => {
+                return Err(
+                    "a listing has no values: `storeget --json --keys-from -` adds them".into(),
+                );
+            }
+            None if self.is_printed() && self.required("found")? == b"false" => return Ok(None),
+            None => {
+                expires_at = expiry(&self.member("expires_at")?.unwrap_or_default())?;
+                match self.member("value")? {
+                    Some(value) => value,
+                    None if self.has(&["hex"]) => from_hex(&self.required("hex")?)?,
+                    None => self.required("value")?,
+                }
+            }
+        };
+        Ok(Some(Pair {
+            key,
+            value,
+            expires_at,
+        }))
+    }
+
     /// The text of a string, or the JSON of anything else. None if it is missing or null.
     fn member(&self, name: &str) -> Result<Option<Vec<u8>>, String> {
         match self.0.get(name).map(|member| member.get()) {
@@ -64,6 +104,54 @@ impl<'a> Object<'a> {
             false => format!("there is no member {name:?}: name others with --columns KEY,VALUE"),
         })
     }
+}
+
+/// Does the sample begin with JSON Lines, after comments? JSON in another layout is an error.
+pub(super) fn begins(sample: &Sample) -> Result<bool, String> {
+    let mut lines = sample.texts().into_iter().map(<[u8]>::trim_ascii);
+    let first = lines.find(|line| !matches!(line, [b'#' | b'`' | b'/', ..]));
+    let Some((bracket, rest)) = first.and_then(<[u8]>::split_first) else {
+        return Ok(false);
+    };
+    let convert = |what, filter| {
+        Err(format!(
+            "this is {what}, not an object a line: `jq -c {filter}` converts it"
+        ))
+    };
+    match (bracket, rest.trim_ascii()) {
+        (b'{', []) => convert("JSON over several lines", "."),
+        (b'[', [] | [b'{', ..] | [b']']) => convert("one JSON array", "'.[]'"),
+        (b'[', [b'"' | b'[', .., b']']) => {
+            Err("this is a JSON array, not an object with a key and a value".into())
+        }
+        (b'{', [b'"', ..]) => Ok(true),
+        _ => Ok(false),
+    }
+}
+
+/// Appends the line of a pair to `lines`, with its newline.
+pub(super) fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &mut Vec<u8>) {
+    let member = |bytes, as_text, as_hex| match str::from_utf8(bytes) {
+        Ok(text) => (as_text, quoted(text)),
+        Err(_) => (as_hex, quoted(&hex(bytes))),
+    };
+    let pair = [member(key, "key", "key_hex"), member(value, "value", "hex")];
+    let time = expires_at.map(|time| ("expires_at", time.to_string()));
+    lines.extend(object_of(pair.into_iter().chain(time)));
+    lines.push(b'\n');
+}
+
+/// An object of these names, in this order, each with its JSON.
+pub(super) fn object_of(members: impl IntoIterator<Item = (impl AsRef<str>, String)>) -> Vec<u8> {
+    let members = members
+        .into_iter()
+        .map(|(name, json)| quoted(name.as_ref()) + ":" + &json);
+    format!("{{{}}}", Vec::from_iter(members).join(",")).into_bytes()
+}
+
+/// A text as a JSON string.
+pub(super) fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
 }
 
 /// Two hexadecimal digits for each byte.

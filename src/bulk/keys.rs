@@ -36,11 +36,6 @@ impl<'a> Keys<'a> {
     /// [`Error::Usage`] if it is no text; [`Error::Io`] if it cannot be read.
     pub fn open(input: impl Read + 'a, escapes: Escapes) -> Result<Keys<'a>, Error> {
         let text = Text::open(input, None).map_err(unreadable)?;
-        let (encoding, is_gzipped) = (text.encoding.map(|of| of.name()), text.is_gzipped);
-        log::debug!(
-            "keys in {}, gzipped: {is_gzipped}",
-            encoding.unwrap_or("UTF-8")
-        );
         Ok(Keys {
             lines: Lines::new(text.bytes),
             escapes,
@@ -73,10 +68,7 @@ impl Iterator for Keys<'_> {
         if self.has_ended {
             return None;
         }
-        let key = self.read().map_err(|e| match e {
-            Error::Usage(why) => Error::Usage(format!("line {}: {why}", self.lines.number)),
-            other => other,
-        });
+        let key = self.read().map_err(|e| self.lines.located(e));
         self.has_ended = !matches!(key, Ok(Some(_)));
         key.transpose()
     }

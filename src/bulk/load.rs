@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use log::warn;
 
+use super::format::Pair;
+use super::pairs::Pairs;
 use super::progress::Progress;
-use super::tsv::{BadLine, LineEnd, decode, read_to_newline};
 use crate::client::open_write::Unwritten;
 use crate::client::ring::{Mutation, RingClient};
 use crate::error::Error;
@@ -28,6 +29,9 @@ const BATCH_SIZE: usize = 4 * 1024 * 1024;
 /// a busy host a message of thousands of writes takes longer than a client waits for its reply.
 const FIRST_LINES: usize = 100;
 const BATCH_TIME: Duration = Duration::from_secs(1);
+
+/// The most bad lines that are listed.
+const MAX_LISTED: u64 = 20;
 
 /// Why a load ended early.
 #[derive(Debug)]
@@ -64,16 +68,22 @@ impl Loaded {
     }
 }
 
-/// The pair of one line.
-struct Line {
+/// The write of one line.
+pub(crate) struct Line {
     number: u64,
-    /// Bytes of the line, with its newline.
-    size: usize,
     key: Vec<u8>,
-    value: Value,
+    /// None deletes the key.
+    value: Option<Value>,
 }
 
-/// Writes every pair of `input` into the store, but for those whose values have expired. Blocks until all
+impl Line {
+    /// Its bytes in a dump, but for escapes.
+    pub fn size(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + "\t\n".len()
+    }
+}
+
+/// Writes every pair of a dump into the store, but for those whose values have expired. Blocks until all
 /// are stored. The progress counts the lines that are stored and their bytes. Logs what [`Loaded::warn`]
 /// does.
 ///
@@ -94,32 +104,40 @@ pub fn load_quietly(
     input: impl BufRead,
     progress: &Progress,
 ) -> Result<Loaded, Stopped> {
-    let mut lines = Lines {
-        input,
-        text: Vec::new(),
-        number: 0,
-        loaded: Loaded::default(),
-    };
+    let mut writes = Writes::new(Pairs::of_dump(input), false);
+    store(client, &mut writes, progress).map(|()| writes.loaded())
+}
+
+/// Makes all writes, in batches.
+pub(crate) fn store(
+    client: &RingClient,
+    writes: &mut Writes<'_>,
+    progress: &Progress,
+) -> Result<(), Stopped> {
     let (mut batch, mut limit, mut end) = (Vec::new(), FIRST_LINES, None);
     loop {
         let mut size = size_of(&batch);
         while end.is_none() && batch.len() < limit && size < BATCH_SIZE {
-            match lines.next() {
+            match writes.next() {
                 Ok(Some(line)) => {
-                    size += line.size;
+                    size += line.size();
                     batch.push(line);
                 }
                 other => end = Some(other),
             }
         }
         if let Some(end) = end.take_if(|_| batch.is_empty()) {
-            let line = lines.number;
+            let line = writes.pairs.line;
             let stopped = |reason| Stopped { line, reason };
-            return end.map(|_| lines.loaded).map_err(stopped);
+            return end.map(drop).map_err(stopped);
         }
         let next = batch.split_off(limit.min(batch.len()));
         let (count, began) = (batch.len(), Instant::now());
+        let last = batch.last().map_or(0, |line| line.number);
         let late = write(client, batch, progress)?;
+        if late.is_empty() {
+            progress.reach(last);
+        }
         limit = next_limit(count - late.len(), began.elapsed());
         batch = late;
         batch.extend(next);
@@ -133,54 +151,92 @@ fn next_limit(lines: usize, time: Duration) -> usize {
     (limit as usize).min(lines * 4).clamp(1, BATCH_LINES)
 }
 
-/// Reads the lines of a file.
-struct Lines<R> {
-    input: R,
-    text: Vec<u8>,
-    /// That of the line that was read last, or could not be read, from 1.
-    number: u64,
-    loaded: Loaded,
+/// The writes that a file asks for, and what is left out of it.
+pub(crate) struct Writes<'a> {
+    pub pairs: Pairs<'a>,
+    /// Otherwise a bad line is an error.
+    pub skips_bad: bool,
+    deletes_expired: bool,
+    expired: u64,
+    /// The bad lines so far, and the messages of the first ones.
+    pub bad: u64,
+    listed: Vec<String>,
 }
 
-impl<R: BufRead> Lines<R> {
-    /// The next line whose value has not expired. None at the end of the input.
-    fn next(&mut self) -> Result<Option<Line>, Error> {
-        loop {
-            self.number += 1;
-            let end = read_to_newline(&mut self.input, &mut self.text).map_err(Error::Io)?;
-            if end == LineEnd::NoLine {
-                return Ok(None);
-            }
-            let (key, value, expires_at) = decode(&self.text).map_err(|bad| {
-                let is_cut = end == LineEnd::Nothing && bad != BadLine::TooLong;
-                let hint = if is_cut {
-                    "; was the file cut off in this line?"
-                } else {
-                    ""
-                };
-                Error::Usage(format!("{bad}{hint}"))
-            })?;
-            if end == LineEnd::Nothing {
-                self.loaded.unterminated = Some(key.to_vec());
-            }
-            if expires_at.is_some_and(|time| time <= unix_millis()) {
-                // Written, it would delete what the key has now.
-                self.loaded.expired += 1;
-                continue;
-            }
-            return Ok(Some(Line {
-                number: self.number,
-                size: self.text.len() + 1,
-                key: key.into_owned(),
-                value: Value::from(value.into_owned()).until(expires_at),
-            }));
+impl<'a> Writes<'a> {
+    pub fn new(pairs: Pairs<'a>, deletes_expired: bool) -> Writes<'a> {
+        Writes {
+            pairs,
+            skips_bad: false,
+            deletes_expired,
+            expired: 0,
+            bad: 0,
+            listed: Vec::new(),
         }
+    }
+
+    /// None at the end of the input.
+    pub fn next(&mut self) -> Result<Option<Line>, Error> {
+        while let Some(row) = self.pairs.next()? {
+            let number = self.pairs.line;
+            match row {
+                Ok(Pair {
+                    key,
+                    value,
+                    expires_at,
+                }) => {
+                    let is_live = expires_at.is_none_or(|time| time > unix_millis());
+                    if is_live || self.deletes_expired {
+                        let value = is_live.then(|| Value::from(value).until(expires_at));
+                        return Ok(Some(Line { number, key, value }));
+                    }
+                    self.expired += 1;
+                }
+                Err(why) if self.skips_bad => {
+                    self.bad += 1;
+                    self.listed
+                        .extend((self.bad <= MAX_LISTED).then(|| format!("line {number}: {why}")));
+                }
+                Err(why) => return Err(Error::Usage(why)),
+            }
+        }
+        Ok(None)
+    }
+
+    fn loaded(&self) -> Loaded {
+        Loaded {
+            expired: self.expired,
+            unterminated: self.pairs.unterminated.clone(),
+        }
+    }
+
+    /// Logs the first bad lines.
+    pub fn list_bad(&self) {
+        self.listed.iter().for_each(|bad| warn!("{bad}"));
+        if self.bad > MAX_LISTED {
+            warn!("and {} more", self.bad - MAX_LISTED);
+        }
+    }
+
+    /// Logs all that was left out.
+    pub fn warn(&self) {
+        self.list_bad();
+        if self.bad > 0 {
+            warn!("skipped {}", counted(self.bad, "bad line"));
+        }
+        if self.pairs.empty > 0 {
+            warn!(
+                "skipped {} without a pair",
+                counted(self.pairs.empty, "line")
+            );
+        }
+        self.loaded().warn();
     }
 }
 
 /// Bytes of lines.
 fn size_of(lines: &[Line]) -> usize {
-    lines.iter().map(|line| line.size).sum()
+    lines.iter().map(Line::size).sum()
 }
 
 /// Writes the pairs of lines. Returns those that got no result in time, unless it was only one: then the
@@ -192,7 +248,7 @@ fn write(
 ) -> Result<Vec<Line>, Stopped> {
     let written = {
         let pairs = lines.iter().map(|line| (&line.key, &line.value));
-        let mutations = pairs.map(|(key, value)| (Key::new(key), Some(value.clone())));
+        let mutations = pairs.map(|(key, value)| (Key::new(key), value.clone()));
         client.write_all(&mutations.collect::<Vec<Mutation<'_>>>())
     };
     let (at, reason) = match written {

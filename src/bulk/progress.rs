@@ -18,6 +18,8 @@ const NO_BAR: &str = "{spinner} {msg} in {elapsed}";
 #[derive(Debug)]
 pub struct Progress {
     keys: AtomicU64,
+    /// The line of a file up to which all is stored.
+    line: AtomicU64,
     bar: ProgressBar,
 }
 
@@ -30,8 +32,8 @@ impl Progress {
         if let Ok(style) = style {
             bar.set_style(style.progress_chars("##-"));
         }
-        let keys = AtomicU64::new(0);
-        Progress { keys, bar }
+        let (keys, line) = Default::default();
+        Progress { keys, line, bar }
     }
 
     /// Adds keys that are done, and the work for them in the unit of the total.
@@ -44,6 +46,15 @@ impl Progress {
     /// The keys that are done.
     pub fn keys(&self) -> u64 {
         self.keys.load(Relaxed)
+    }
+
+    pub(super) fn reach(&self, line: u64) {
+        self.line.store(line, Relaxed);
+    }
+
+    /// The line of a file up to which all is stored.
+    pub(crate) fn line(&self) -> u64 {
+        self.line.load(Relaxed)
     }
 
     /// Runs `body`. If stderr is a terminal, shows the progress there meanwhile.

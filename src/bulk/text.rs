@@ -32,7 +32,7 @@ const UNSUPPORTED: [(&[u8], &str); 6] = [
 /// The text of a file.
 pub(super) struct Text<'a> {
     pub bytes: Box<dyn BufRead + 'a>,
-    pub is_gzipped: bool,
+    is_gzipped: bool,
     /// None for UTF-8 without a byte-order mark.
     pub encoding: Option<&'static Encoding>,
 }
@@ -82,6 +82,14 @@ impl<'a> Text<'a> {
             is_gzipped,
             encoding,
         })
+    }
+
+    /// What is special about it, each part after a semicolon.
+    pub fn describe(&self) -> String {
+        let encoding = self
+            .encoding
+            .map(|encoding| format!("; {}", encoding.name()));
+        encoding.unwrap_or_default() + if self.is_gzipped { "; gzipped" } else { "" }
     }
 }
 

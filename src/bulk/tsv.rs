@@ -25,7 +25,7 @@ const MAX_DIGITS: usize = 20;
 pub const MAX_LINE: usize = (MAX_KEY + MAX_VALUE) * MAX_ESCAPE + 1 + EXPIRES.len() + MAX_DIGITS;
 
 /// A byte-order mark, which some editors put at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A key with its value, and when that expires, if it does. Borrowed from the line unless they have
 /// escapes.
@@ -116,7 +116,7 @@ pub fn decode(line: &[u8]) -> Result<Pair<'_>, BadLine> {
 }
 
 /// A value and the time after it, if there is one.
-fn split_time(text: &[u8]) -> (&[u8], Option<i64>) {
+pub(super) fn split_time(text: &[u8]) -> (&[u8], Option<i64>) {
     let last = text.iter().rposition(|byte| *byte == b'\t');
     let (value, rest) = text.split_at(last.unwrap_or(text.len()));
     let rest = std::str::from_utf8(rest).unwrap_or_default();
@@ -149,40 +149,16 @@ pub fn decode_key(line: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
 /// # Errors
 /// The reader's.
 pub fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
-    let end = read_to_newline(input, line)?;
-    Ok(end != LineEnd::NoLine)
-}
-
-/// What is behind a line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LineEnd {
-    Newline,
-    /// The end of the input, which may have been cut off here; or the rest of a line that is too long.
-    Nothing,
-    /// There was no line: the input has ended before.
-    NoLine,
-}
-
-/// As [`read_line`]. Tells how the line ends.
-pub(super) fn read_to_newline(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<LineEnd> {
     line.clear();
-    let limit = MAX_LINE as u64 + 1;
-    input.take(limit).read_until(b'\n', line)?;
-    Ok(match line.last() {
-        Some(b'\n') => {
-            line.pop();
-            LineEnd::Newline
-        }
-        Some(_) => LineEnd::Nothing,
-        None => LineEnd::NoLine,
-    })
+    let read = input.take(MAX_LINE as u64 + 1).read_until(b'\n', line)?;
+    line.pop_if(|last| *last == b'\n');
+    Ok(read > 0)
 }
 
-fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
-    let is_special = |byte: &u8| matches!(byte, b'\\' | b'\t' | b'\r');
+pub(super) fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
     let mut bytes = Vec::new();
     let mut rest = text;
-    while let Some(at) = rest.iter().position(is_special) {
+    while let Some(at) = memchr::memchr3(b'\\', b'\t', b'\r', rest) {
         bytes.extend_from_slice(&rest[..at]);
         match rest[at] {
             b'\t' => return Err(BadLine::SecondTab),

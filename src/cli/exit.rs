@@ -41,6 +41,26 @@ pub fn undo_at_end(undo: impl FnOnce() + Send + 'static) -> Undo {
     Undo(())
 }
 
+/// Ends what [`say_if_interrupted`] began, when it is dropped.
+#[must_use]
+pub(crate) struct Interruptible(());
+
+impl Drop for Interruptible {
+    fn drop(&mut self) {
+        UNDO.lock().take();
+    }
+}
+
+/// Logs how far the program came if a signal or `--timeout` ends it before the result is dropped. Takes the
+/// place of [`undo_at_end`].
+pub(crate) fn say_if_interrupted(
+    how_far: impl FnOnce() -> String + Send + 'static,
+) -> Interruptible {
+    *UNDO.lock() = Some(Box::new(|| error!("interrupted; {}", how_far())));
+    set_handler(|| end(INTERRUPTED));
+    Interruptible(())
+}
+
 fn undo() {
     let undo = UNDO.lock().take();
     undo.into_iter().for_each(|undo| undo());

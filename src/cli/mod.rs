@@ -11,8 +11,10 @@ mod signals;
 mod streams;
 mod watch;
 
+use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Termination};
 
 use ::log::error;
@@ -20,6 +22,7 @@ use clap::{Args, Command, FromArgMatches, Parser};
 use serde_json::Value;
 use thrift::server::TProcessor;
 
+use crate::bulk::keys::{Escapes, Keys};
 use crate::client::Conditional;
 use crate::error::Error;
 use crate::handler::{LocatorHandler, serve};
@@ -27,11 +30,13 @@ use crate::node::Node;
 use crate::store::placement::Key;
 use common::CommonOptions;
 
+pub(crate) use exit::say_if_interrupted;
 pub use exit::{Undo, keeps_waiting, undo_at_end};
 pub use limits::LimitOptions;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
 pub(crate) use signals::{end_as_first_process, end_node_on_signals, end_while_starting};
 pub use signals::{end_on_signals, end_with_success};
+pub(crate) use streams::open_file;
 pub use streams::{open, stdout};
 pub use watch::{View, watch};
 
@@ -62,7 +67,7 @@ pub const WRITE_STATUSES: &str = "Exit status: 0 done, 2 wrong usage, 3 no peer,
     took too long, 5 the key has another version than --if-version or --if-absent says.";
 
 /// The same of a program that makes conditional deletions.
-pub const DELETE_STATUSES: &str = "Exit status: 0 done, 1 the key is missing, 2 wrong usage, 3 no \
+pub const DELETE_STATUSES: &str = "Exit status: 0 done, 1 a key is missing, 2 wrong usage, 3 no \
     peer, 4 the call failed or took too long, 5 the key has another version than --if-version says.";
 
 /// The signals and exit statuses of a node program, for its `--help`.
@@ -138,6 +143,15 @@ pub fn read_value(input: impl Read, max: usize) -> Result<Vec<u8>, Error> {
         )));
     }
     Ok(bytes)
+}
+
+/// The keys of the arguments, and then those of `--keys-from`.
+pub(crate) fn keys(arguments: Vec<OsString>, file: Option<PathBuf>) -> Result<Vec<Vec<u8>>, Error> {
+    let listed = file.map(|file| Keys::open(open_file(Some(&file))?, Escapes::Decoded));
+    let given = arguments.into_iter().map(|key| Ok(key.into_vec()));
+    given
+        .chain(listed.transpose()?.into_iter().flatten())
+        .collect()
 }
 
 /// Parses the options of a program, starts logging, runs the body of the program, and returns
@@ -216,7 +230,12 @@ pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
     if is_found {
         return ExitCode::SUCCESS;
     }
-    error!("there is no key {}", Key::new(key));
+    let unseen = match key {
+        [] => "that is empty",
+        [b' ', ..] | [.., b' '] => " (the spaces around it are part of the key)",
+        _ => "",
+    };
+    error!("there is no key {}{unseen}", Key::new(key));
     ExitCode::from(MISSING)
 }
 

@@ -36,14 +36,22 @@ fn is_closed(stream: &impl AsFd) -> bool {
 /// # Errors
 /// [`Error::Usage`] if the file cannot be opened; [`Error::Io`] if stdin is closed.
 pub fn open(path: Option<&Path>) -> Result<(Box<dyn Read>, Option<u64>), Error> {
+    let file = open_file(path)?;
+    let found = file.metadata().map_err(Error::Io)?;
+    Ok((Box::new(file), found.is_file().then_some(found.len())))
+}
+
+/// [`open`] for a program that reads twice where it can.
+pub(crate) fn open_file(path: Option<&Path>) -> Result<File, Error> {
     let Some(path) = path.filter(|path| path.as_os_str() != "-") else {
         check(&NO_STDIN, "stdin is closed").map_err(Error::Io)?;
-        return Ok((Box::new(io::stdin()), None));
+        return io::stdin()
+            .as_fd()
+            .try_clone_to_owned()
+            .map(File::from)
+            .map_err(Error::Io);
     };
-    let failed = |e| Error::Usage(format!("cannot read {}: {e}", path.display()));
-    let file = File::open(path).map_err(failed)?;
-    let size = file.metadata().map_err(failed)?;
-    Ok((Box::new(file), size.is_file().then_some(size.len())))
+    File::open(path).map_err(|e| Error::Usage(format!("cannot read {}: {e}", path.display())))
 }
 
 /// Stdout, if the process was started with one.

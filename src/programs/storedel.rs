@@ -1,24 +1,59 @@
-//! `storedel`: deletes one key.
+//! `storedel`: deletes keys.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use clap::Parser;
+use log::{error, warn};
 
 use crate::cli::{self, ClientOptions};
-use clap::Parser;
+use crate::client::ring::RingClient;
+use crate::error::Error;
+use crate::plural::counted;
+use crate::store::placement::Key;
 
-/// Deletes KEY; returns when all its copies are deleted
+/// The keys that are listed at a time.
+const PAGE: usize = 2_000_000;
+
+/// The keys that are deleted at a time: few enough for a busy host to answer in time.
+const BATCH: usize = 1_000;
+
+/// The most missing keys that are named.
+const MAX_NAMED: usize = 20;
+
+/// Deletes each KEY; returns when all their copies are deleted
 ///
-/// Exits with 1 if there is no such key.
+/// If a key is missing, deletes the others, and exits with 1.
 #[derive(Parser)]
 #[command(name = "storedel", version, disable_help_flag = true, after_help = cli::DELETE_STATUSES)]
 struct Options {
     /// Delete only if the key has this version, which `storeget --json` prints
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["keys_from", "prefix"])]
     if_version: Option<i64>,
 
-    /// The key; any bytes
-    key: OsString,
+    /// Read keys from FILE too (`-`: stdin), one a line, as `storelist` prints them
+    ///
+    /// If a line is bad, nothing is deleted.
+    #[arg(long, value_name = "FILE")]
+    keys_from: Option<PathBuf>,
+
+    /// Delete all keys that start with PREFIX; asks first, and needs --yes without a terminal
+    #[arg(long, conflicts_with_all = ["key", "keys_from"])]
+    prefix: Option<OsString>,
+
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+
+    /// The keys; any bytes
+    #[arg(required_unless_present_any = ["keys_from", "prefix"])]
+    key: Vec<OsString>,
 
     #[command(flatten)]
     client: ClientOptions,
@@ -27,14 +62,118 @@ struct Options {
 /// The program.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        let key = options.key.into_vec();
-        let store = options.client.store()?;
-        match options.if_version {
-            None => Ok(cli::status_of_key(&key, store.delete(&key)?)),
-            Some(version) => {
-                let result = store.delete_if(&key, version)?;
-                Ok(cli::status_of_condition(&key, result))
-            }
+        if let ([key], None) = (&options.key[..], &options.keys_from) {
+            let (key, store) = (key.as_bytes(), options.client.store()?);
+            return Ok(match options.if_version {
+                None => cli::status_of_key(key, store.delete(key)?),
+                Some(version) => cli::status_of_condition(key, store.delete_if(key, version)?),
+            });
         }
+        if options.if_version.is_some() {
+            return Err(Error::Usage("--if-version is for one key".into()));
+        }
+        let (client, deleted) = (options.client.ring()?, Arc::new(AtomicUsize::new(0)));
+        let seen = deleted.clone();
+        let so_far = move || format!("deleted at least {}", counted(seen.load(Relaxed), "key"));
+        let _interrupted = cli::say_if_interrupted(so_far.clone());
+        let status = match options.prefix {
+            Some(prefix) => delete_prefix(&client, prefix.as_bytes(), options.yes, &deleted),
+            None => delete_named(
+                &client,
+                &cli::keys(options.key, options.keys_from)?,
+                &deleted,
+            ),
+        };
+        if status.is_err() && deleted.load(Relaxed) > 0 {
+            warn!("{}", so_far());
+        }
+        status
     })
+}
+
+fn delete_named(
+    client: &RingClient,
+    keys: &[Vec<u8>],
+    deleted: &AtomicUsize,
+) -> Result<ExitCode, Error> {
+    // A key that is named twice is not missing the second time.
+    let keys = Vec::from_iter(BTreeSet::from_iter(keys.iter().map(Vec::as_slice)));
+    let missing = delete(client, &keys, deleted)?;
+    let mut status = ExitCode::SUCCESS;
+    for key in missing.iter().take(MAX_NAMED) {
+        status = cli::status_of_key(key, false);
+    }
+    if missing.len() > MAX_NAMED {
+        error!("{} of {} keys were missing", missing.len(), keys.len());
+    }
+    Ok(status)
+}
+
+fn delete_prefix(
+    client: &RingClient,
+    prefix: &[u8],
+    is_confirmed: bool,
+    deleted: &AtomicUsize,
+) -> Result<ExitCode, Error> {
+    let mut cursor = (is_confirmed || ask(client.count(prefix)?, prefix)?).then(Vec::new);
+    while let Some(from) = cursor {
+        let page = client.list(prefix, &from, PAGE)?;
+        let keys = Vec::from_iter(page.keys.iter().map(|listed| &listed.key[..]));
+        delete(client, &keys, deleted)?;
+        cursor = page.cursor;
+    }
+    cli::print(&[
+        b"deleted ",
+        counted(deleted.load(Relaxed), "key").as_bytes(),
+        b"\n",
+    ])?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Asks whether to delete so many keys. False if there are none; any answer but yes is an error.
+fn ask(count: u64, prefix: &[u8]) -> Result<bool, Error> {
+    let keys = match prefix {
+        [] => format!("the whole store, {}", counted(count, "key")),
+        _ => format!(
+            "{} with the prefix \"{}\"",
+            counted(count, "key"),
+            Key::new(prefix)
+        ),
+    };
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(Error::Usage(format!(
+            "there is no terminal to ask on: give --yes to delete {keys}"
+        )));
+    }
+    if count == 0 {
+        return Ok(false);
+    }
+    write!(io::stderr(), "Delete {keys}? [y/N] ").map_err(Error::Output)?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Error::Io)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(true),
+        _ => Err(Error::Usage("deleted nothing".into())),
+    }
+}
+
+/// Deletes keys. Returns those that had no value.
+fn delete<'a>(
+    client: &RingClient,
+    keys: &[&'a [u8]],
+    deleted: &AtomicUsize,
+) -> Result<Vec<&'a [u8]>, Error> {
+    let mut missing = Vec::new();
+    for batch in keys.chunks(BATCH) {
+        let deletions = Vec::from_iter(batch.iter().map(|key| (Key::new(key), None)));
+        let (existed, before) = (client.write_many(&deletions)?, missing.len());
+        missing.extend(
+            batch
+                .iter()
+                .zip(existed)
+                .filter_map(|(key, existed)| (!existed).then_some(*key)),
+        );
+        deleted.fetch_add(batch.len() - (missing.len() - before), Relaxed);
+    }
+    Ok(missing)
 }

@@ -2,12 +2,10 @@
 
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::bulk::json::hex;
-use crate::bulk::keys::{Escapes, Keys};
 use crate::cli::{self, ClientOptions};
 use crate::client::{StoreClient, Versioned};
 use crate::status::key::KeyStatus;
@@ -56,12 +54,7 @@ pub fn main() -> ExitCode {
             Some((dialer, peer)) => StoreClient::of(dialer.clone(), vec![peer.clone()]),
             None => options.client.store()?,
         };
-        let mut keys: Vec<Vec<u8>> = options.key.into_iter().map(OsString::into_vec).collect();
-        if let Some(file) = options.keys_from {
-            for key in Keys::open(cli::open(Some(&file))?.0, Escapes::Decoded)? {
-                keys.push(key?);
-            }
-        }
+        let keys = cli::keys(options.key, options.keys_from)?;
         let mut status = ExitCode::SUCCESS;
         for key in &keys {
             let began = Instant::now();

@@ -1,51 +1,123 @@
 //! `storeload`: writes the pairs of a file into a store.
 
-use std::io::BufReader;
-use std::path::PathBuf;
+mod options;
+
+use std::io::{Read, Seek, SeekFrom};
 use std::process::ExitCode;
+use std::sync::Arc;
 
-use crate::bulk::load::{Stopped, load_quietly};
+use log::{Level, error, log, warn};
+
+use crate::bulk::load::{Stopped, Writes, store};
+use crate::bulk::pairs::Pairs;
 use crate::bulk::progress::Progress;
-use crate::cli::{self, ClientOptions};
+use crate::cli;
+use crate::client::ring::RingClient;
+use crate::error::Error;
 use crate::plural::counted;
-use clap::Parser;
-use log::error;
+use options::Options;
 
-/// Writes all pairs of FILE into the store; returns when they are in place
-///
-/// Each line is a key, a tab and a value. \t, \n, \r, \\ and \x with two hexadecimal digits are
-/// escapes. The last line of a key wins. Values that have expired are skipped. A malformed line ends the
-/// load with exit status 2; the lines before it are stored.
-#[derive(Parser)]
-#[command(name = "storeload", version, disable_help_flag = true, after_help = cli::STATUSES)]
-struct Options {
-    /// The file, in the format of `storedump`; `-`: stdin [default: stdin]
-    file: Option<PathBuf>,
-
-    #[command(flatten)]
-    client: ClientOptions,
-}
-
-/// Bytes that are read at once.
-const READ_AHEAD: usize = 256 * 1024;
+/// The lines from which the format is found out: of a file, and of a pipe, whose writer may be slow.
+const FILE_SAMPLE: u64 = 2_000;
+const PIPE_SAMPLE: u64 = 100;
 
 /// The program.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        let client = options.client.ring()?;
-        let (input, size) = cli::open(options.file.as_deref())?;
-        let progress = Progress::of(size);
-        let input = BufReader::with_capacity(READ_AHEAD, input);
-        let loaded = progress.shown_while(|| load_quietly(&client, input, &progress));
-        let Stopped { line, reason } = match loaded {
-            Ok(loaded) => {
-                loaded.warn();
-                return Ok(ExitCode::SUCCESS);
-            }
-            Err(stopped) => stopped,
+        let reading = options.reading()?;
+        // Starts to count `--timeout`, also for a check.
+        options.client.dialer()?;
+        let client = (!options.check)
+            .then(|| options.client.ring())
+            .transpose()?;
+        let mut file = cli::open_file(options.file.as_deref())?;
+        let is_file = file.metadata().is_ok_and(|found| found.is_file());
+        let sampled = if is_file { FILE_SAMPLE } else { PIPE_SAMPLE };
+        let writes = |pairs| Writes::new(pairs, options.delete_expired);
+        let Some(client) = client else {
+            return report(&mut writes(Pairs::open(file, &reading, sampled)?));
         };
-        let stored = counted(progress.keys(), "line");
-        error!("line {line}: {reason}; stored {stored}");
-        Ok(cli::status(&reason))
+        let interrupted = cli::say_if_interrupted(|| "stored nothing".into());
+        let (mut total, mut length) = (None, u64::MAX);
+        if is_file {
+            let start = file.stream_position().map_err(Error::Io)?;
+            let again = file.try_clone().map_err(Error::Io)?;
+            let mut checked = writes(Pairs::open(again, &reading, sampled)?);
+            tell_format(&checked.pairs);
+            total = Some(check(&mut checked, options.skip_bad)?.1);
+            // What is appended from now on has not been checked.
+            length = file.stream_position().map_err(Error::Io)? - start;
+            file.seek(SeekFrom::Start(start)).map_err(Error::Io)?;
+        }
+        let mut writes = writes(Pairs::open(file.take(length), &reading, sampled)?);
+        writes.skips_bad = options.skip_bad;
+        if !is_file {
+            tell_format(&writes.pairs);
+        }
+        drop(interrupted);
+        Ok(load(&client, writes, Progress::of(total).into()))
     })
+}
+
+/// Says how the file is read. Of a dump, only with `-v`.
+fn tell_format(pairs: &Pairs<'_>) {
+    let level = if pairs.is_like_dump() {
+        Level::Info
+    } else {
+        Level::Warn
+    };
+    log!(level, "reading {}", pairs.description);
+    pairs.warnings.iter().for_each(|warning| warn!("{warning}"));
+}
+
+/// Reads to the end. Returns the number of writes and their bytes.
+fn check(writes: &mut Writes<'_>, allows_bad: bool) -> Result<(u64, u64), Error> {
+    writes.skips_bad = true;
+    let (mut count, mut size) = (0, 0);
+    let why = loop {
+        match writes.next() {
+            Ok(Some(write)) => (count, size) = (count + 1, size + write.size() as u64),
+            Ok(None) if allows_bad || writes.bad == 0 => return Ok((count, size)),
+            Ok(None) => {
+                let (bad, good) = (counted(writes.bad, "bad line"), counted(count, "pair"));
+                break format!("{bad}; --skip-bad would store {good}");
+            }
+            Err(Error::Usage(why)) => break format!("line {}: {why}", writes.pairs.line),
+            Err(other) => return Err(other),
+        }
+    };
+    writes.list_bad();
+    Err(Error::Usage(format!("{why}; stored nothing")))
+}
+
+/// All of `--check`.
+fn report(writes: &mut Writes<'_>) -> Result<ExitCode, Error> {
+    cli::print(&[writes.pairs.description.as_bytes(), b"\n"])?;
+    writes
+        .pairs
+        .warnings
+        .iter()
+        .for_each(|warning| warn!("{warning}"));
+    let (count, _) = check(writes, false)?;
+    writes.warn();
+    cli::print(&[counted(count, "pair").as_bytes(), b", no bad line\n"])?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn load(client: &RingClient, mut writes: Writes<'_>, progress: Arc<Progress>) -> ExitCode {
+    let seen = progress.clone();
+    let _interrupted = cli::say_if_interrupted(move || {
+        let (stored, line) = (counted(seen.keys(), "line"), seen.line());
+        format!("stored {stored}: all up to line {line}, and perhaps some of the next")
+    });
+    let stored = progress.shown_while(|| store(client, &mut writes, &progress));
+    writes.warn();
+    let Err(Stopped { line, reason }) = stored else {
+        return ExitCode::SUCCESS;
+    };
+    error!(
+        "line {line}: {reason}; stored {}",
+        counted(progress.keys(), "line")
+    );
+    cli::status(&reason)
 }

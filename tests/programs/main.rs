@@ -8,6 +8,7 @@ mod long;
 mod common;
 
 mod command_line;
+mod files;
 mod first_hour;
 mod json_schema;
 mod output;

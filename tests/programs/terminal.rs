@@ -208,3 +208,17 @@ fn a_load_shows_a_bar_on_a_terminal() {
     load.wait_for("20000 keys");
     load.wait_for("##########");
 }
+
+#[test]
+fn keys_with_a_prefix_are_deleted_only_after_a_yes() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let store = StoreClient::new(node.location.clone());
+    store.put(b"tmp:1", b"v").unwrap();
+    for (answer, is_deleted) in [("\n", false), ("no\n", false), ("y\n", true)] {
+        let mut asking = OnTerminal::start("storedel", &["-h", node.at(), "--prefix", "tmp:"]);
+        asking.wait_for("Delete 1 key with the prefix \"tmp:\"? [y/N]");
+        asking.keyboard.write_all(answer.as_bytes()).unwrap();
+        assert_eq!(asking.ends(), is_deleted);
+        assert_eq!(store.get(b"tmp:1").unwrap().is_none(), is_deleted);
+    }
+}

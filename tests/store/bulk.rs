@@ -174,15 +174,13 @@ fn the_last_line_of_a_key_wins() {
 }
 
 #[test]
-fn a_malformed_line_is_reported_by_its_number_and_the_lines_before_are_stored() {
+fn a_malformed_line_of_a_pipe_is_reported_by_its_number_and_the_lines_before_are_stored() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let before: Pairs = numbered(5000);
     let long = [&b"\t"[..], &vec![b'v'; (16 << 20) + 1]].concat();
     for (bad, reason) in [
         (&b"no tab"[..], "there is no tab"),
-        (b"", "there is no tab"),
         (b"a\tb\tc", "second tab"),
-        (b"a\tb\r", "carriage return"),
         (b"a\\q\tb", "\"\\q\" is not an escape"),
         (
             &long,

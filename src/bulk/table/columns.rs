@@ -1,0 +1,105 @@
+//! `Columns`: which columns of a table hold the key and the value.
+
+use super::header::{Top, name_at, named};
+use super::rows::Row;
+use crate::bulk::format::ReadOptions;
+use crate::plural::counted;
+
+/// The header of a dump in CSV.
+pub(in crate::bulk) const DUMP_HEADER: [&str; 4] = ["key", "value", "expires_at", "encoding"];
+
+/// Where the value is.
+pub(super) enum Values {
+    Column(usize),
+    /// In all columns but the key's.
+    Rest,
+    /// As [`DUMP_HEADER`] says.
+    Dumped,
+}
+
+pub(super) struct Columns {
+    /// One for each field that a row must have. A column without a name of its own has its number.
+    pub names: Vec<String>,
+    pub key: usize,
+    pub values: Values,
+}
+
+impl Columns {
+    /// A key and a value.
+    pub fn two() -> Columns {
+        Columns {
+            names: vec!["1".into(), "2".into()],
+            key: 0,
+            values: Values::Column(1),
+        }
+    }
+
+    /// The columns that are asked for, or the obvious ones. Otherwise what to ask for.
+    pub fn of(top: &Top<'_>, options: &ReadOptions) -> Result<Columns, String> {
+        let names = names_of(top);
+        let all = match top.header {
+            Some(_) => format!("the columns {names:?}").replace(['[', ']'], ""),
+            None => format!("{} and no header", counted(names.len(), "column")),
+        };
+        let find = |name: &str| {
+            let found = top
+                .header
+                .map(|header| named(header, name))
+                .unwrap_or_default();
+            match (name.parse::<usize>(), &found[..]) {
+                (Ok(number), _) if (1..=names.len()).contains(&number) => Ok(number - 1),
+                (_, [at]) if *at < names.len() => Ok(*at),
+                (_, []) => Err(format!(
+                    "--columns: there is no column {name:?}; the table has {all}"
+                )),
+                _ => Err(format!(
+                    "--columns: several columns are named {name:?}; give a number"
+                )),
+            }
+        };
+        let (key, values) = match (&options.columns[..], find("key").ok(), find("value").ok()) {
+            ([key, value], ..) => (find(key)?, Values::Column(find(value)?)),
+            ([key], ..) => (find(key)?, Values::Rest),
+            (_, key, _) if options.rest_as_json => (key.unwrap_or(0), Values::Rest),
+            _ if names == DUMP_HEADER => (0, Values::Dumped),
+            (_, Some(key), Some(value)) => (key, Values::Column(value)),
+            _ if names.len() > 2 => {
+                return Err(format!(
+                    "the table has {all}: choose two with --columns KEY,VALUE"
+                ));
+            }
+            (_, Some(1), _) | (_, _, Some(0)) => (1, Values::Column(0)),
+            _ => (0, Values::Column(1)),
+        };
+        Ok(Columns { names, key, values })
+    }
+
+    pub fn describe(&self) -> String {
+        let name = |at: usize| self.names[at].escape_debug();
+        let values = match self.values {
+            Values::Column(at) => format!("column \"{}\"", name(at)),
+            Values::Dumped => format!("column \"{}\"", name(1)),
+            Values::Rest => "all others, as JSON".into(),
+        };
+        format!(
+            "keys from column \"{}\", values from {values}",
+            name(self.key)
+        )
+    }
+}
+
+fn names_of(top: &Top<'_>) -> Vec<String> {
+    let mut lengths = Vec::from_iter(top.data.iter().map(Row::len).filter(|length| *length > 1));
+    lengths.sort_unstable();
+    let usual = lengths.get(lengths.len().saturating_sub(1) / 2).copied();
+    let length = top.header.map(Row::len).or(usual).unwrap_or(0);
+    // A separator at the end of each row makes no column.
+    let filled = top.data.iter().chain(top.header).map(Row::filled).max();
+    let mut names = Vec::new();
+    for at in 0..length.min(filled.unwrap_or(0)).max(2) {
+        let name = top.header.map(|header| name_at(header, at));
+        let name = name.filter(|name| !name.is_empty() && !names.contains(name));
+        names.push(name.unwrap_or_else(|| (at + 1).to_string()));
+    }
+    names
+}

@@ -1,0 +1,199 @@
+//! `Table`: reads the pairs of a TSV or CSV file.
+//!
+//! Its first lines, the sample, decide how all are read: who wrote it (`origin`), how rows are split (`dialect`),
+//! where the data begins (`header`), and which `columns` count. A later row that does not fit is bad; it never
+//! changes the decision.
+
+mod columns;
+mod dialect;
+mod header;
+mod origin;
+mod rows;
+
+use std::io;
+
+use super::format::{Pair, Parsed, ReadOptions, expiry};
+use super::json::{from_hex, object_of, quoted};
+use super::lines::{Lines, NOT_UTF8, Sample};
+use super::tsv::{BYTE_ORDER_MARK, BadLine, unescape};
+use crate::plural::counted;
+use columns::{Columns, Values};
+use dialect::{Dialect, Quoting, ambiguity, name_of};
+use header::Top;
+use rows::{Row, Splitter};
+
+pub(super) use columns::DUMP_HEADER;
+pub(super) use origin::Origin;
+
+pub(super) struct Table {
+    dialect: Dialect,
+    splitter: Splitter,
+    columns: Columns,
+    header: Option<Row>,
+    /// The rows up to the one in this line are no data.
+    pub top: u64,
+    /// A lone tab is the empty key with an empty value, not an empty row of a spreadsheet.
+    has_empty_pair: bool,
+}
+
+impl Table {
+    /// A table in the format of a dump.
+    pub fn of_dump() -> Table {
+        Table {
+            dialect: Dialect::DUMP,
+            splitter: Dialect::DUMP.splitter(),
+            columns: Columns::two(),
+            header: None,
+            top: 0,
+            has_empty_pair: true,
+        }
+    }
+
+    /// The table that begins with `sample`, or why it is ambiguous. Adds what is doubtful to `warnings`.
+    pub fn of(
+        sample: &Sample,
+        origin: Origin,
+        options: &ReadOptions,
+        warnings: &mut Vec<String>,
+    ) -> Result<Table, String> {
+        let dialect = Dialect::of(sample, origin, options, warnings)?;
+        let origin = if dialect.quoting == Quoting::Escapes {
+            origin
+        } else {
+            Origin::Other
+        };
+        let rows = dialect.splitter().rows_of(sample);
+        if rows.is_empty() {
+            return Ok(Table {
+                dialect,
+                splitter: dialect.splitter(),
+                ..Table::of_dump()
+            });
+        }
+        let top = Top::of(&rows, origin, options, warnings)?;
+        let is_foreign = origin == Origin::Other || top.header.is_some();
+        let is_padded = |row: &&Row| {
+            let mut fields = row.fields().enumerate();
+            fields.any(|(at, field)| !row.is_quoted(at) && field.trim_ascii() != field)
+        };
+        if let Some(Row { line, .. }) = top.data.iter().find(is_padded).filter(|_| is_foreign) {
+            warnings.push(format!(
+                "spaces around fields are kept, as in line {line}: --trim removes them"
+            ));
+        }
+        Ok(Table {
+            dialect,
+            splitter: dialect.splitter(),
+            columns: Columns::of(&top, options)?,
+            header: top.header.cloned(),
+            top: rows[..rows.len() - top.data.len()]
+                .last()
+                .map_or(0, |row| row.line),
+            has_empty_pair: origin == Origin::Dump
+                || !is_foreign && rows.iter().filter(|row| row.filled() == 0).count() <= 1,
+        })
+    }
+
+    /// Is each line read as one of a dump?
+    pub fn is_like_dump(&self) -> bool {
+        self.dialect.quoting == Quoting::Escapes && self.top == 0
+    }
+
+    pub fn describe(&self) -> String {
+        let top = match (&self.header, self.top) {
+            (Some(_), line) => format!("header in line {line}"),
+            (None, 0) => "no header".into(),
+            (None, line) => format!("no header, comments up to line {line}"),
+        };
+        format!(
+            "{}; {top}; {}",
+            self.dialect.name(),
+            self.columns.describe()
+        )
+    }
+
+    /// Reads the row that begins with the current line.
+    pub fn read(&mut self, lines: &mut Lines<'_>) -> io::Result<Parsed> {
+        self.splitter.split(lines)?;
+        Ok(self.pair(&self.splitter.row))
+    }
+
+    fn pair(&self, row: &Row) -> Parsed {
+        if row.filled() == 0 && !self.has_empty_pair {
+            return Ok(None);
+        }
+        self.check(row)?;
+        let mut key = self.decode(row.field(self.columns.key))?;
+        let mut expires_at = row.expires_at;
+        let value = match self.columns.values {
+            Values::Column(at) => self.decode(row.field(at))?,
+            Values::Rest => self.rest(row)?,
+            Values::Dumped => {
+                expires_at = expiry(row.field(2))?;
+                match row.field(3) {
+                    b"" => self.decode(row.field(1))?,
+                    b"hex" => {
+                        key = from_hex(&key)?;
+                        from_hex(row.field(1))?
+                    }
+                    _ => return Err("the encoding is neither empty nor hex".into()),
+                }
+            }
+        };
+        Ok(Some(Pair {
+            key,
+            value,
+            expires_at,
+        }))
+    }
+
+    /// Checks that the row has the shape of the table.
+    fn check(&self, row: &Row) -> Result<(), String> {
+        let (width, is_escaped) = (
+            self.columns.names.len(),
+            self.dialect.quoting == Quoting::Escapes,
+        );
+        let is_header = |header: &Row| header.fields().eq(row.fields());
+        Err(match row.fault {
+            Some(fault) => fault.into(),
+            _ if row.len() == 1 => {
+                format!(
+                    "there is no {} between a key and a value",
+                    name_of(self.dialect.separator)
+                )
+            }
+            _ if row.filled() > 2 && width == 2 && is_escaped => BadLine::SecondTab.to_string(),
+            _ if row.filled() > width || row.len() < width => {
+                format!(
+                    "there are {}, but the table has {width} columns",
+                    counted(row.len(), "field")
+                )
+            }
+            _ if row.field(0).starts_with(BYTE_ORDER_MARK) => BadLine::ByteOrderMark.to_string(),
+            _ if self.header.as_ref().is_some_and(is_header) => "the header is repeated".into(),
+            _ => return Ok(()),
+        })
+    }
+
+    fn decode(&self, field: &[u8]) -> Result<Vec<u8>, String> {
+        let bad_escape = |bad| format!("{bad}; with --format plain-tsv a backslash is itself");
+        match self.dialect.quoting {
+            Quoting::Escapes => unescape(field).map(Vec::from).map_err(bad_escape),
+            _ if str::from_utf8(field).is_err() => Err(NOT_UTF8.into()),
+            Quoting::Unknown => ambiguity(field).map_or(Ok(field.to_vec()), |why| Err(why.into())),
+            Quoting::Quotes | Quoting::Plain => Ok(field.to_vec()),
+        }
+    }
+
+    /// All fields but the key as a JSON object of strings: `08123` may be a postal code.
+    fn rest(&self, row: &Row) -> Result<Vec<u8>, String> {
+        let mut members = Vec::new();
+        for (at, name) in self.columns.names.iter().enumerate() {
+            if at != self.columns.key {
+                let field = self.decode(row.field(at))?;
+                members.push((name, quoted(str::from_utf8(&field).or(Err(NOT_UTF8))?)));
+            }
+        }
+        Ok(object_of(members))
+    }
+}

@@ -1,0 +1,235 @@
+//! Do the programs take files as people have them, and what other programs print?
+
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
+
+/// A shell in an empty folder, with the programs and a store of one node.
+struct Shell {
+    node: NodeProcess,
+    folder: TempDir,
+}
+
+impl Shell {
+    fn new() -> Shell {
+        Shell {
+            node: NodeProcess::start_bootstrap("storeserver"),
+            folder: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::write(self.folder.path().join(name), bytes).unwrap();
+    }
+
+    /// Stdout and stderr of a line that ends with this status.
+    #[track_caller]
+    fn run(&self, status: i32, line: &str) -> (String, String) {
+        let programs = Path::new(program("storeload")).parent().unwrap().display();
+        let output = Command::new("sh")
+            .args(["-ec", line])
+            .env(
+                "PATH",
+                format!("{programs}:{}", std::env::var("PATH").unwrap()),
+            )
+            .env("THRIFTY_PEER", self.node.at())
+            .current_dir(&self.folder)
+            .output()
+            .unwrap();
+        let (code, stderr) = ended(&output);
+        assert_eq!(code, Some(status), "{line}: {stderr}");
+        (String::from_utf8(output.stdout).unwrap(), stderr)
+    }
+
+    #[track_caller]
+    fn says(&self, status: i32, line: &str, words: &str) {
+        let (_, stderr) = self.run(status, line);
+        assert!(stderr.contains(words), "{line}: {stderr}");
+    }
+
+    /// The sorted dump of the store, which is empty afterwards. Times are rounded: a load moves them by the
+    /// time that its call takes.
+    fn take(&self) -> String {
+        let dump = "storedump | LC_ALL=C sort | sed -E 's/(expires=.*).{6}$/\\1500000/'";
+        self.run(0, &format!("{dump}; storedel --prefix '' --yes >&2"))
+            .0
+    }
+}
+
+/// Keys and values that some format could get wrong, sorted.
+const AWKWARD: &str = "\t\n \t \n\"q\"\t\"a,b\"\n\\xfe\t\\x00\\xff\n\\xff\tx\texpires=9000000500000\n\
+    a\\tb\\\\\t1\\r\\n2\nkey\tvalue\n";
+
+#[test]
+fn options_choose_columns_and_decide_what_is_ambiguous() {
+    let shell = Shell::new();
+    let wide = b"Zip;Ort;id\r\n08123;\"A;\"\"B\"\"\";7\r\n";
+    let json = br#"{"id":7,"n":1.50,"s":"x"}"#;
+    for (file, options, stored) in [
+        (&wide[..], "--columns 'id, zip'", "7\t08123\n"),
+        (wide, "--columns 3,2 --header", "7\tA;\"B\"\n"),
+        (
+            b"z,id,a\n01,7,\n",
+            "--columns id --rest-as-json",
+            "7\t{\"z\":\"01\",\"a\":\"\"}\n",
+        ),
+        (json, "--columns s,n", "x\t1.50\n"),
+        (
+            json,
+            "--columns id --rest-as-json",
+            "7\t{\"n\":1.50,\"s\":\"x\"}\n",
+        ),
+        (b"a;1,5\n", "--separator ';'", "a\t1,5\n"),
+        (
+            b"a\t\"C:\\temp\"\r\n",
+            "--format plain-tsv",
+            "a\t\"C:\\\\temp\"\n",
+        ),
+        (b"a\t\"C:\\temp\"\r\n", "--format tsv", "a\t\"C:\\temp\"\n"),
+        (b"a\t\"C:\\temp\"\r\n", "--format csv", "a\tC:\\\\temp\n"),
+        (
+            b"Title\nkey ,value \n",
+            "--skip-lines 1 --no-header --trim",
+            "key\tvalue\n",
+        ),
+        (b"a,5 \x80\n", "--encoding windows-1252", "a\t5 €\n"),
+    ] {
+        shell.write("f", file);
+        shell.run(0, &format!("storeload f {options}"));
+        assert_eq!(shell.take(), stored, "{options}");
+    }
+    shell.write("f", wide);
+    shell.says(
+        2,
+        "storeload f --columns id,city",
+        r#"no column "city"; the table has the columns "Zip""#,
+    );
+    shell.says(
+        0,
+        "storeload f --columns id,ort",
+        "reading CSV with semicolons; header in line 1",
+    );
+}
+
+#[test]
+fn a_file_with_bad_lines_stores_nothing_unless_they_are_skipped() {
+    let shell = Shell::new();
+    shell.write("f", "a\t1\n".repeat(3000) + &"bad\n".repeat(23) + "b\t2\n");
+    for line in ["storeload f", "storeload <f", "cat f | storeload --check"] {
+        let end = "line 3020: there is no tab between a key and a value\nand 3 more\n23 bad lines;";
+        shell.says(2, line, end);
+    }
+    let (checked, _) = shell.run(0, "head -n 5 f | storeload --check");
+    assert!(checked.ends_with("\n5 pairs, no bad line\n"), "{checked}");
+    assert_eq!(shell.take(), "");
+    shell.says(0, "storeload --skip-bad f", "skipped 23 bad lines");
+    assert_eq!(shell.take(), "a\t1\nb\t2\n");
+}
+
+#[test]
+fn a_dump_of_any_format_restores_the_store_and_one_that_was_cut_off_nothing() {
+    let shell = Shell::new();
+    shell.write("f", AWKWARD);
+    for format in ["tsv", "csv", "json"] {
+        shell.run(
+            0,
+            &format!("storeload f; storedump --format {format} --end dump"),
+        );
+        assert_eq!(shell.take(), AWKWARD);
+        shell.says(
+            2,
+            "sed '$d' dump >cut; storeload cut",
+            "cut off after 7 pairs",
+        );
+        assert_eq!(shell.take(), "");
+        shell.run(0, "storeload dump");
+        assert_eq!(shell.take(), AWKWARD, "{format}");
+    }
+}
+
+#[test]
+fn a_pair_that_has_expired_deletes_its_key_if_that_is_asked_for() {
+    let shell = Shell::new();
+    shell.write("f", "a\t1\nb\t2\na\told\texpires=5\n");
+    shell.run(0, "storeload --delete-expired f");
+    assert_eq!(shell.take(), "b\t2\n");
+}
+
+#[test]
+fn what_one_program_prints_the_next_one_takes() {
+    let shell = Shell::new();
+    shell.write("f", AWKWARD);
+    for list in ["storelist", "storelist --long", "storelist --json"] {
+        shell.run(
+            1,
+            &format!("storeload f; {list} | storeget --json missing --keys-from - >got"),
+        );
+        shell.run(0, &format!("{list} | storedel --keys-from -"));
+        assert_eq!(shell.take(), "", "{list}");
+        shell.says(0, "storeload got", "skipped 1 line without a pair");
+        assert_eq!(shell.take(), AWKWARD, "{list}");
+    }
+}
+
+#[test]
+fn several_keys_and_a_prefix_are_deleted_and_no_others() {
+    let shell = Shell::new();
+    shell.write("f", "a\t\nb\t\nc\t\ntmp\t\ntmp:1\t\ntmp:2\t\n");
+    shell.run(0, "storeload f; storelist none | storedel --keys-from -");
+    assert_eq!(shell.run(1, "storedel a x b a").1, "there is no key x\n");
+    shell.says(2, r"printf 'c\n\\q\n' | storedel --keys-from -", "line 2");
+    shell.says(1, "echo 'c ' | storedel --keys-from -", "spaces around it");
+    shell.says(2, "storedel --if-version 1 c tmp", "for one key");
+    shell.says(
+        2,
+        "echo y | storedel --prefix tmp",
+        "give --yes to delete 3 keys",
+    );
+    assert_eq!(
+        shell.run(0, "storedel --prefix tmp: --yes").0,
+        "deleted 2 keys\n"
+    );
+    assert_eq!(shell.take(), "c\t\ntmp\t\n");
+}
+
+#[test]
+fn a_load_that_is_interrupted_says_how_far_it_came() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let mut load = Command::new(program("storeload"));
+    load.args(["-h", node.at()])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut load = load.spawn().unwrap();
+    let mut stdin = load.stdin.take().unwrap();
+    let lines: String = (1..=600).map(|line| format!("{line}\tv\n")).collect();
+    stdin.write_all(lines.as_bytes()).unwrap();
+    let has = |key: &str| run("storeget", &["-h", node.at(), key]).status.success();
+    eventually("the second batch has begun", SOON, || has("101"));
+    kill(Pid::from_raw(load.id() as i32), Signal::SIGINT).unwrap();
+    let (code, stderr) = ended(&load.wait_with_output().unwrap());
+    assert_eq!(code, Some(130), "{stderr}");
+    let (_, line) = stderr.split_once("all up to line ").expect(&stderr);
+    assert!(has(line.split(',').next().unwrap()), "{stderr}");
+}
+
+#[test]
+fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
+    let shell = Shell::new();
+    let probe = "mkdir d; touch outer d/inner; unshare -m mount --bind outer d/inner || echo no";
+    if !shell.run(0, probe).0.is_empty() {
+        return println!("skipped: a mount needs root and unshare");
+    }
+    for folder in ["true", "mount --bind -o ro d d"] {
+        shell.write("outer", "a longer dump of yesterday\n");
+        let dump = format!("{folder}; mount --bind outer d/inner; storedump d/inner");
+        let line = format!("storeput a 1; unshare -m sh -ec '{dump}'; cat outer; ls d");
+        assert_eq!(shell.run(0, &line).0, "a\t1\ninner\n");
+    }
+}
