@@ -29,6 +29,9 @@ use crate::sys::Instant;
 /// so long.
 const RECENT_MS: i64 = 60_000;
 
+/// Fewer bytes than these are copied without a comparison, which takes a call for each stripe.
+const MIN_COMPARED: usize = 32 * 1024;
+
 impl Store {
     /// Keeps the entries in this directory too, and recovers what is there. Called before the node
     /// joins. If it `is_forced`, a network is restored without the members that are missing. Blocks
@@ -272,6 +275,7 @@ impl Store {
             (rebalance.offers_all(), rebalance.shared_keys(source))
         };
         let held = recovered.or_else(|| offers_all.then(|| self.table.clone()));
+        let held = held.filter(|held| held.bytes() >= MIN_COMPARED);
         if let (Some(held), Some(shared)) = (held, shared) {
             pull.digests = held.digests(pull.cursor.stripe, |key| shared.include(key));
         }
