@@ -1,6 +1,6 @@
 //! `storeserver`: a store node: a location node that also holds keys.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::cli::{self, NodeOptions};
@@ -86,59 +86,77 @@ struct Options {
     node: NodeOptions,
 }
 
-impl Options {
-    /// The data directory, if there is one, for the network of that id.
-    fn open_directory(&self, network: Option<&str>) -> Result<Option<Directory>, Error> {
-        let sync = match self.sync.as_str() {
-            "interval" => SyncMode::Interval,
-            _ => SyncMode::Always,
-        };
-        let open = |path: &PathBuf| Directory::open(path, sync, network);
-        self.data.as_ref().map(open).transpose()
-    }
-}
-
 /// The program.
 pub fn main() -> ExitCode {
     cli::run(false, |options: Options| {
         cli::end_while_starting();
-        let mut bind = options.node.bind_options(PORTS)?;
-        let directory = options.open_directory(bind.network.as_deref())?;
-        let state = directory.as_ref().and_then(Directory::state);
-        let is_recovered = state.is_some();
-        if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
-            bind.network = Some(id.to_owned());
-        }
-        match options.node.choose_route(&mut bind) {
-            // It knows the other members.
-            Err(e) if is_recovered => warn!("{e}"),
-            chosen => chosen?,
-        }
-        let node = Node::bind(&bind, SERVICE)?;
-        let limits = StoreLimits {
-            key: options.max_key as usize,
-            value: options.max_value,
-            memory: options.max_memory.unwrap_or(usize::MAX),
-        };
-        let limits = limits.within(options.node.limits.max_message());
-        let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
-        if let Some(choice) = &options.on_split {
-            store.require_stop_on_split(choice == "stop");
-        }
-        if let Some(directory) = directory {
-            store.use_directory(directory, options.force_bootstrap)?;
-        }
-        #[cfg(feature = "testing")]
-        store.delay_pages(std::time::Duration::from_millis(options.page_delay));
-        let handler = StoreHandler::new(store);
-        let store = handler.clone();
-        cli::end_node_on_signals(&node, move || store.at_risk());
-        let mut peers = options.node.peers(&node);
-        if is_recovered {
-            handler.find_members(&peers)?;
-            peers = vec![node.location().clone()];
-        }
-        serve(handler.clone(), StoreSyncProcessor::new, &peers)?;
-        handler.failure().map_or(Ok(()), Err)
+        run(&options, Directory::open, |node, store| {
+            cli::end_node_on_signals(node, move || store.at_risk())
+        })
     })
+}
+
+/// The program in a simulator, with that command line. `engine` keeps the rows of its directory, and
+/// `on_bound` gets what stands for its signals.
+#[cfg(feature = "testing")]
+pub fn simulate(
+    line: &str,
+    engine: std::sync::Arc<dyn crate::store::durable::engine::Engine>,
+    on_bound: impl FnOnce(&crate::shutdown::Shutdown),
+) -> Result<(), Error> {
+    run(
+        &Options::parse_from(line.split_whitespace()),
+        |path, sync, network| Directory::open_with(path, sync, network, |_, _| Ok(engine)),
+        |node, _| on_bound(node.endpoint().shutdown()),
+    )
+}
+
+/// Runs the node until it has left.
+fn run(
+    options: &Options,
+    open: impl FnOnce(&Path, SyncMode, Option<&str>) -> Result<Directory, Error>,
+    on_bound: impl FnOnce(&Node, StoreHandler),
+) -> Result<(), Error> {
+    let mut bind = options.node.bind_options(PORTS)?;
+    let sync = match options.sync.as_str() {
+        "interval" => SyncMode::Interval,
+        _ => SyncMode::Always,
+    };
+    let open = |path| open(path, sync, bind.network.as_deref());
+    let directory = options.data.as_deref().map(open).transpose()?;
+    let state = directory.as_ref().and_then(Directory::state);
+    let is_recovered = state.is_some();
+    if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
+        bind.network = Some(id.to_owned());
+    }
+    match options.node.choose_route(&mut bind) {
+        // It knows the other members.
+        Err(e) if is_recovered => warn!("{e}"),
+        chosen => chosen?,
+    }
+    let node = Node::bind(&bind, SERVICE)?;
+    let limits = StoreLimits {
+        key: options.max_key as usize,
+        value: options.max_value,
+        memory: options.max_memory.unwrap_or(usize::MAX),
+    };
+    let limits = limits.within(options.node.limits.max_message());
+    let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
+    if let Some(choice) = &options.on_split {
+        store.require_stop_on_split(choice == "stop");
+    }
+    if let Some(directory) = directory {
+        store.use_directory(directory, options.force_bootstrap)?;
+    }
+    #[cfg(feature = "testing")]
+    store.delay_pages(std::time::Duration::from_millis(options.page_delay));
+    let handler = StoreHandler::new(store);
+    on_bound(&node, handler.clone());
+    let mut peers = options.node.peers(&node);
+    if is_recovered {
+        handler.find_members(&peers)?;
+        peers = vec![node.location().clone()];
+    }
+    serve(handler.clone(), StoreSyncProcessor::new, &peers)?;
+    handler.failure().map_or(Ok(()), Err)
 }

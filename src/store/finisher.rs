@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
 use super::placement::{Key, NodeId};
-use super::rebalance::{Rule, WriteTicket};
+use super::rebalance::WriteTicket;
 use super::store::Store;
 use super::unfinished_copies::Orphan;
 use crate::retry::jittered;
@@ -59,9 +59,7 @@ impl Store {
     fn give_up_the_late(&self, open: &mut [Execution]) {
         let (now, routing) = (Instant::now(), self.routing());
         for execution in open {
-            if execution.deadline.is_some_and(|deadline| deadline <= now)
-                && routing.has_rule(Rule::Undo)
-            {
+            if execution.deadline.is_some_and(|deadline| deadline <= now) {
                 execution.writes.give_up(LATE.into(), &routing);
             }
         }
@@ -70,7 +68,7 @@ impl Store {
     /// Adds the unfinished copies whose coordinator is gone.
     fn replay_copies_of_the_gone(&self, open: &mut Vec<Execution>) {
         let routing = self.routing();
-        let may_replay = routing.may_replay() && routing.has_rule(Rule::Replay);
+        let may_replay = routing.may_replay();
         let gone: Vec<NodeId> = self.unfinished.coordinators();
         let gone = gone.into_iter().filter(|node| routing.is_gone(node));
         for coordinator in gone.filter(|_| may_replay) {

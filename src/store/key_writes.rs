@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use super::placement::{Key, NodeId};
-use super::rebalance::{Routing, Rule, WriteTicket};
+use super::rebalance::{Routing, WriteTicket};
 use super::recent_writes::{WriteId, WriteOutcome};
 use super::types::Refusal;
 use super::unfinished_copies::UnfinishedCopy;
@@ -308,7 +308,7 @@ impl KeyWrites {
     /// of all that any owner has, whatever the clocks say. An undo needs nothing more there, and a
     /// replay is superseded, perhaps by the undo of its write: it must not be shown. A conditional
     /// write is given up, because what it depends on is being replaced: the larger version stays.
-    pub fn on_newer(&mut self, owner: &NodeId, version: i64, now: i64, routing: &Routing) {
+    pub fn on_newer(&mut self, owner: &NodeId, version: i64, now: i64) {
         if self.is_replay() {
             self.has_overtaken = true;
             self.ticket.add_ack(owner.clone());
@@ -317,7 +317,7 @@ impl KeyWrites {
         if self.stage == Stage::Writing && self.is_conditional {
             self.restore(OVERTAKEN.into());
         }
-        if self.stage != Stage::Writing || !routing.has_rule(Rule::OvertakeOwners) {
+        if self.stage != Stage::Writing {
             self.ticket.add_ack(owner.clone());
             return;
         }

@@ -374,7 +374,7 @@ impl Store {
                     if let Some(entry) = finished {
                         self.keep(writes.key(), entry);
                     }
-                    writes.on_newer(&owner, newer, now, &routing);
+                    writes.on_newer(&owner, newer, now);
                 }
                 Some(Some(ReplicaResult::Rejected(why))) => {
                     debug!("{} rejects a copy: {why}", owner.location);

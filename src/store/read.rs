@@ -7,7 +7,7 @@ use log::debug;
 
 use super::placement::{Key, NodeId};
 use super::read_forwarder::{ReadReply, ReadRequest};
-use super::rebalance::{ReadRoute, Rule};
+use super::rebalance::ReadRoute;
 use super::store::Store;
 use super::types::{Refusal, unix_millis};
 use super::versions::Entry;
@@ -313,9 +313,6 @@ impl Store {
                 None => return is_entitled().then_some(None),
                 Some(held) if held.is_finished => return Some(Some(held.entry)),
                 Some(held) => {
-                    if !self.routing().has_rule(Rule::FinishBeforeReading) {
-                        return Some(Some(held.entry));
-                    }
                     if !self.wait_for_write(key, held.entry.version) {
                         return None;
                     }

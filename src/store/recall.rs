@@ -12,7 +12,6 @@ use log::debug;
 use super::key_writes::{WriteReply, WriteRequest};
 use super::placement::Key;
 use super::primary::{Batch, LockedKey};
-use super::rebalance::Rule;
 use super::recent_writes::{Recall, WriteId, WriteOutcome};
 use super::store::Store;
 use super::types::ATTEMPT_LIFETIME_MS;
@@ -84,13 +83,11 @@ impl Store {
         request: &WriteRequest,
         elsewhere: &HashMap<WriteId, WriteReply>,
     ) -> Option<WriteReply> {
-        let routing = self.routing();
-        if Instant::now() >= request.deadline && routing.has_rule(Rule::RefuseTheLate) {
+        if Instant::now() >= request.deadline {
             // An earlier attempt may have had effect.
             return Some(WriteReply::Unfinished);
         }
         match self.recall(request) {
-            _ if !routing.has_rule(Rule::RunOnce) => None,
             Recall::Known(outcome) => {
                 // Until its coordinator has finished it, the write may still get a larger version.
                 let is_finished = self.wait_for_write(key, outcome.version);

@@ -2,7 +2,6 @@
 
 use super::durable::row::Change;
 use super::placement::{Key, NodeId};
-use super::rebalance::Rule;
 use super::store::Store;
 use super::table::Applied;
 use super::unfinished_copies::{Copies, UnfinishedCopy};
@@ -26,10 +25,7 @@ impl Store {
         placement_id: u64,
         finished: i64,
     ) -> ReplicateResult {
-        let is_fenced = || {
-            let routing = self.routing();
-            routing.is_gone(primary) && routing.has_rule(Rule::FenceTheGone)
-        };
+        let is_fenced = || self.routing().is_gone(primary);
         // Before its copies are locked, so that none are kept for processes that never were.
         let unfinished = (!is_fenced()).then(|| self.unfinished.of(primary));
         let current = self.routing().current().id();
@@ -111,7 +107,7 @@ impl Store {
     /// Rejects a copy that is older than what this node writes itself.
     fn check_pending(&self, key: Key<'_>, version: i64) -> Result<(), Box<Rejection>> {
         let pending = self.write_locks.pending_version(key);
-        if pending < version || !self.routing().has_rule(Rule::OvertakeOwners) {
+        if pending < version {
             return Ok(());
         }
         let why = "this node is writing a newer version".to_owned();

@@ -38,7 +38,7 @@ use super::open_writes::OpenWrites;
 use super::placement::{Key, NodeId};
 use super::quorum::Quorum;
 use super::read_forwarder::ReadForwarder;
-use super::rebalance::{MemberSnapshot, Rebalance, Routing, Rules};
+use super::rebalance::{MemberSnapshot, Rebalance, Routing};
 use super::recent_writes::{RecentWrites, WriteIds};
 use super::replicator::Replicator;
 use super::split_losses::SplitLosses;
@@ -158,7 +158,7 @@ impl Store {
         let epoch = node.epoch();
         let this = Arc::new(OnceLock::new());
         let me = NodeId::from(&node.snapshot().own);
-        let state = Rebalance::new(me, replicas, Rules::default());
+        let state = Rebalance::new(me, replicas);
         let owners = Pool::new(node.dialer().clone(), split_client, PEER_TIMEOUTS);
         let owners = Arc::new(owners);
         Store {

@@ -19,9 +19,7 @@ use thrifty_p2p::membership::{Config, Failure, Gossip, Membership, Now, Outcome,
 use thrifty_p2p::rpc::dialer::{call, limits};
 use thrifty_p2p::store::handler::SERVICE;
 use thrifty_p2p::store::placement::{Key, NodeId};
-use thrifty_p2p::store::rebalance::{
-    MemberSnapshot, PlacementHistory, Rebalance, RebalanceStatus, Rules,
-};
+use thrifty_p2p::store::rebalance::{MemberSnapshot, PlacementHistory, Rebalance, RebalanceStatus};
 use thrifty_p2p::store::table::Table;
 use thrifty_p2p::store::wire::{from_page, from_read_result, from_recent_write};
 
@@ -56,7 +54,7 @@ impl Replies {
         Replies {
             membership: Membership::new(me.clone(), network, vec![seed], config, now, 1),
             now,
-            rebalance: Rebalance::new(NodeId::new(me, UNIX_MILLIS), None, Rules::default()),
+            rebalance: Rebalance::new(NodeId::new(me, UNIX_MILLIS), None),
             table: Table::default(),
         }
     }

@@ -61,6 +61,18 @@ impl Directory {
     /// [`Error::Data`]: it is in use, of another network, of a newer format, damaged, or cannot be
     /// written. Except for the last, nothing was changed.
     pub fn open(path: &Path, sync: SyncMode, network: Option<&str>) -> Result<Directory, Error> {
+        Directory::open_with(path, sync, network, |rows, written| {
+            Ok(Arc::new(Fjall::open(rows, written, MEMTABLE)?))
+        })
+    }
+
+    /// The same with another engine, which gets its folder and how that was synced.
+    pub(crate) fn open_with(
+        path: &Path,
+        sync: SyncMode,
+        network: Option<&str>,
+        open_engine: impl FnOnce(&Path, SyncMode) -> io::Result<Arc<dyn Engine>>,
+    ) -> Result<Directory, Error> {
         let shown = path.display();
         let failed = |e: io::Error| Error::Data(format!("the data directory {shown}: {e}"));
         if !path.exists() {
@@ -103,9 +115,9 @@ impl Directory {
         }
         let rows = path.join("rows");
         let written = stored.as_ref().map_or(sync, |state| state.sync);
-        let engine = Fjall::open(&rows, written, MEMTABLE).map_err(failed)?;
+        let engine = open_engine(&rows, written).map_err(failed)?;
         let directory = Directory {
-            engine: Arc::new(engine),
+            engine,
             path: path.to_owned(),
             sync,
             state: stored.map(|state| State { sync, ..state }),

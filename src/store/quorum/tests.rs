@@ -1,5 +1,5 @@
 use super::*;
-use crate::store::rebalance::{MemberSnapshot, Rebalance, Rules};
+use crate::store::rebalance::{MemberSnapshot, Rebalance};
 
 fn node(number: u16) -> NodeId {
     NodeId::new(Location::new("10.0.0.1", number).unwrap(), 1)
@@ -13,7 +13,7 @@ fn routing(members: &[u16]) -> Routing {
 /// The same while others leave.
 fn routing_beside(members: &[u16], leaving: &[u16]) -> Routing {
     let nodes = |numbers: &[u16]| numbers.iter().map(|number| node(*number)).collect();
-    let mut rebalance = Rebalance::new(node(1), Some(3), Rules::default());
+    let mut rebalance = Rebalance::new(node(1), Some(3));
     rebalance.update_members(MemberSnapshot {
         me: node(1),
         live: nodes(members),

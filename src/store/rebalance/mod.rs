@@ -37,7 +37,6 @@
 
 mod restore;
 mod routing;
-mod rules;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -53,7 +52,6 @@ use super::write_sequence::WriteSequence;
 
 pub use restore::{Absorb, LostKeys, Restored, Saved, Used};
 pub use routing::{ReadRoute, Routing, WriteTicket};
-pub use rules::{Rule, Rules};
 pub use status::{Phase, PlacementHistory, RebalanceStatus};
 pub use transfer::{AttemptId, Pull, SharedKeys, TransferFilter};
 
@@ -118,7 +116,7 @@ pub struct Rebalance {
 impl Rebalance {
     /// A node that knows no other member and is not admitted. `replicas` is the number of
     /// copies it requires; None accepts the network's.
-    pub fn new(me: NodeId, replicas: Option<usize>, rules: Rules) -> Rebalance {
+    pub fn new(me: NodeId, replicas: Option<usize>) -> Rebalance {
         let live = BTreeSet::from([me.clone()]);
         Rebalance {
             members: MemberSnapshot {
@@ -126,7 +124,7 @@ impl Rebalance {
                 live,
                 leaving: BTreeSet::new(),
             },
-            routing: Routing::new(me, replicas, rules),
+            routing: Routing::new(me, replicas),
             exited: BTreeSet::new(),
             was_given_up: false,
             had_peers: false,
@@ -204,7 +202,7 @@ impl Rebalance {
         let placement = Placement::new(self.members.live.iter().cloned());
         if placement.id() != self.current().id() {
             self.install(Arc::new(placement));
-        } else if self.rules.has(Rule::PullAgain) {
+        } else {
             self.restart_transfer();
         }
         let members = &self.members;
@@ -220,9 +218,7 @@ impl Rebalance {
     pub fn mark_exited(&mut self, node: &NodeId) -> bool {
         let has_exited = self.members.leaving.contains(node) && self.exited.insert(node.clone());
         if has_exited {
-            if self.rules.has(Rule::PullAgain) {
-                self.restart_transfer();
-            }
+            self.restart_transfer();
             self.sources.remove(node);
             self.changes += 1;
             self.advance();
@@ -346,10 +342,7 @@ impl Rebalance {
         self.restore_lease_if_confirmed();
         self.admit_if_confirmed();
         self.bootstrap_if_no_member_did();
-        if self.phase == Phase::Installed
-            && (self.is_drained() || !self.rules.has(Rule::Drain))
-            && self.must_absorb().is_none()
-        {
+        if self.phase == Phase::Installed && self.is_drained() && self.must_absorb().is_none() {
             self.routing.phase = Phase::Drained;
         }
         if self.is_ready_for(Phase::Synced) && self.may_be_synced() {
@@ -362,8 +355,7 @@ impl Rebalance {
             self.routing.holds_read = true;
             self.routing.phase = Phase::Switched;
         }
-        let all_switched =
-            !self.rules.has(Rule::SettleAfterSwitch) || self.all_peers_have_switched();
+        let all_switched = self.all_peers_have_switched();
         // Without the confirmations that the old placement requires, it must not be forgotten.
         if self.phase == Phase::Switched && all_switched && self.has_quorum {
             self.routing.placements = Arc::new(vec![self.current().clone()]);

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst, fence};
 
-use super::{Phase, Rule, Rules};
+use super::Phase;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
 use crate::store::write_sequence::WriteSequence;
@@ -34,7 +34,6 @@ pub enum ReadRoute {
 #[derive(Debug, Clone)]
 pub struct Routing {
     pub(super) me: NodeId,
-    pub(super) rules: Rules,
     /// Copies of each key. None until the network's number is known.
     pub(super) replicas: Option<usize>,
     /// In a split only the side with more than half of the members serves. None until the
@@ -122,12 +121,11 @@ impl Drop for WriteTicket {
 
 impl Routing {
     /// That of a node that knows no other member and is not admitted.
-    pub(super) fn new(me: NodeId, replicas: Option<usize>, rules: Rules) -> Routing {
+    pub(super) fn new(me: NodeId, replicas: Option<usize>) -> Routing {
         let alone = Arc::new(Placement::new([me.clone()]));
         Routing {
             sequence: Arc::new(WriteSequence::new(me.clone())),
             me,
-            rules,
             replicas,
             stops_on_split: None,
             placements: Arc::new(vec![alone]),
@@ -147,11 +145,6 @@ impl Routing {
     /// This process.
     pub fn me(&self) -> &NodeId {
         &self.me
-    }
-
-    /// Is this rule in force?
-    pub fn has_rule(&self, rule: Rule) -> bool {
-        self.rules.has(rule)
     }
 
     /// From the last settled placement to the current one.
@@ -238,7 +231,7 @@ impl Routing {
         let placement = self.placement(placement_id);
         placement.is_some_and(|placement| {
             let mut members = placement.members();
-            !self.rules.has(Rule::TellWhoIsGone) || !members.any(|node| self.is_gone(node))
+            !members.any(|node| self.is_gone(node))
         })
     }
 
@@ -249,11 +242,6 @@ impl Routing {
         let (Some(read), Some(replicas), true) = (&self.read, self.replicas, self.is_serving())
         else {
             return ReadRoute::Unavailable;
-        };
-        let read = if self.rules.has(Rule::ReadByOld) {
-            read
-        } else {
-            self.current()
         };
         match self.first_owner(read, key, replicas) {
             None => ReadRoute::Unavailable,
@@ -282,14 +270,11 @@ impl Routing {
         };
         let first =
             |asked: &'_ Arc<Placement>| self.first_owner(asked, key, replicas) == Some(&self.me);
-        !self.rules.has(Rule::AskFirstOwner) || self.placement(placement_id).is_some_and(first)
+        self.placement(placement_id).is_some_and(first)
     }
 
     /// May this node answer from its table as an owner in that placement?
     pub fn may_read_at(&self, placement_id: u64) -> bool {
-        if !self.rules.has(Rule::ReadByOld) {
-            return true;
-        }
         if self.lease.is_some() {
             return false;
         }
@@ -360,15 +345,9 @@ impl Routing {
         let Some(replicas) = self.replicas else {
             return Vec::new();
         };
-        let placements: Vec<&Arc<Placement>> = match self.rules.has(Rule::WriteToAll) {
-            true => self.placements.iter().chain(&*write.placements).collect(),
-            false => vec![self.current()],
-        };
+        let placements = self.placements.iter().chain(&*write.placements);
         let mut targets: Vec<NodeId> = Vec::new();
-        for owner in placements
-            .iter()
-            .flat_map(|known| known.owners(key, replicas))
-        {
+        for owner in placements.flat_map(|known| known.owners(key, replicas)) {
             let has_it = owner == write.sequence.coordinator() || write.acked_by.contains(owner);
             if !has_it && !targets.contains(owner) && !self.is_gone(owner) {
                 targets.push(owner.clone());

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{MemberSnapshot, Phase, Rebalance, Rules};
+use super::{MemberSnapshot, Phase, Rebalance};
 use crate::location::Location;
 use crate::store::placement::{Key, NodeId};
 use crate::store::quorum::Quorum;
@@ -13,7 +13,7 @@ fn node(port: u16, generation: i64) -> NodeId {
 }
 
 fn rebalance(me: &NodeId) -> Rebalance {
-    let mut rebalance = Rebalance::new(me.clone(), Some(2), Rules::default());
+    let mut rebalance = Rebalance::new(me.clone(), Some(2));
     rebalance.mark_joined();
     rebalance
 }
@@ -213,7 +213,7 @@ fn a_network_goes_on_when_its_first_member_has_a_list_and_no_member_is_admitted(
 #[test]
 fn a_node_that_has_not_joined_yet_starts_no_list() {
     let (one, other) = (node(1, 1), node(2, 1));
-    let mut joins = Rebalance::new(one.clone(), Some(2), Rules::default());
+    let mut joins = Rebalance::new(one.clone(), Some(2));
     let mut beside = rebalance(&other);
     update(&mut joins, &one, &[&one, &other]);
     update(&mut beside, &other, &[&one, &other]);

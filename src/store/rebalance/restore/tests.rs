@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::location::Location;
-use crate::store::rebalance::{MemberSnapshot, Rules};
+use crate::store::rebalance::MemberSnapshot;
 
 fn node(port: u16, generation: i64) -> NodeId {
     NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -19,7 +19,7 @@ fn saved(life: &NodeId, placement: &[&NodeId], settlement: u64) -> Saved {
 
 /// A node that starts again with this, when these are members.
 fn started(me: &NodeId, live: &[&NodeId], saved: Option<Saved>) -> Rebalance {
-    let mut rebalance = Rebalance::new(me.clone(), Some(3), Rules::default());
+    let mut rebalance = Rebalance::new(me.clone(), Some(3));
     rebalance.use_storage(saved.unwrap_or_default(), Used::default());
     rebalance.update_members(MemberSnapshot {
         me: me.clone(),

@@ -1,0 +1,295 @@
+//! `Cluster`: hosts that run `storeserver`, and what can happen to them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use log::info;
+use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::diststore::{NodeStats, Phase, StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::location::Location;
+use thrifty_p2p::locator::TLocatorSyncClient;
+use thrifty_p2p::programs::storeserver;
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::shutdown::Shutdown;
+use thrifty_p2p::status::store::StoreStatus;
+
+use crate::disk::{Disk, Health};
+use crate::kernel::{self, Host, Link, ProcessId, address_of, eventually, ms, sleep};
+
+/// A network must be settled so long after its last fault.
+const SETTLE_TIME: Duration = ms(30_000);
+
+/// Where the node of a host listens.
+pub fn location(host: Host) -> Location {
+    SocketAddr::new(address_of(host), 9900).into()
+}
+
+/// A client that calls one node.
+pub fn client(host: Host) -> StoreClient {
+    StoreClient::new(location(host))
+}
+
+/// What a node tells `storestatus`, if it replies.
+pub fn stats(host: Host) -> Option<NodeStats> {
+    Dialer::default()
+        .call(StoreSyncClient::new, &location(host), |node| {
+            node.stats(false)
+        })
+        .ok()
+}
+
+/// Nodes are on the hosts from 1 on, one on each.
+pub struct Cluster {
+    options: String,
+    /// The last process of each host.
+    nodes: BTreeMap<Host, Arc<Node>>,
+    disks: BTreeMap<Host, Arc<Disk>>,
+}
+
+#[derive(Default)]
+struct Node {
+    process: OnceLock<ProcessId>,
+    shutdown: OnceLock<Shutdown>,
+    end: OnceLock<Result<(), String>>,
+}
+
+impl Cluster {
+    /// No nodes yet. Each will get these options of `storeserver`, in which `--data` has no value.
+    pub fn new(options: &str) -> Cluster {
+        Cluster {
+            options: options.into(),
+            nodes: BTreeMap::new(),
+            disks: BTreeMap::new(),
+        }
+    }
+
+    /// A settled network of so many nodes.
+    pub fn of(nodes: Host, options: &str) -> Cluster {
+        let mut cluster = Cluster::new(options);
+        cluster.start_with(1, "--bootstrap");
+        for host in 2..=nodes {
+            cluster.start_with(host, &format!("-h {}", location(1)));
+        }
+        cluster.settle();
+        cluster
+    }
+
+    pub fn has_disks(&self) -> bool {
+        self.options.contains("--data")
+    }
+
+    /// The hosts whose node has not ended.
+    pub fn running(&self) -> Vec<Host> {
+        self.nodes
+            .keys()
+            .copied()
+            .filter(|host| self.end(*host).is_none())
+            .collect()
+    }
+
+    /// How the last node of a host has ended, if it has.
+    pub fn end(&self, host: Host) -> Option<&Result<(), String>> {
+        self.nodes[&host].end.get()
+    }
+
+    /// A host that has had no node.
+    pub fn new_host(&self) -> Host {
+        self.nodes.keys().last().map_or(1, |last| last + 1)
+    }
+
+    /// Starts a node that names all running ones as its peers.
+    pub fn start(&mut self, host: Host) {
+        let peers: Vec<String> = self
+            .running()
+            .into_iter()
+            .map(|peer| location(peer).to_string())
+            .collect();
+        match peers.is_empty() {
+            true => self.start_with(host, "--bootstrap"),
+            false => self.start_with(host, &format!("-h {}", peers.join(","))),
+        }
+    }
+
+    /// Starts a node with further options, and with the directory that its host has.
+    pub fn start_with(&mut self, host: Host, more: &str) {
+        let options = self.options.replace("--data", &format!("--data {host}"));
+        let line = format!(
+            "storeserver --bind {} -p 9900 {options} {more}",
+            address_of(host)
+        );
+        info!("starts .{host}: {line}");
+        // A simulated process that is killed keeps its files open.
+        if let Ok(lock) = fs::read(format!("{host}/lock")) {
+            fs::remove_file(format!("{host}/lock")).unwrap();
+            fs::write(format!("{host}/lock"), lock).unwrap();
+        }
+        let (node, disk) = (
+            Arc::new(Node::default()),
+            self.disks.entry(host).or_default().clone(),
+        );
+        self.nodes.insert(host, node.clone());
+        kernel::set_online(host, true);
+        let process = kernel::start(host, move || {
+            let on_bound = |shutdown: &Shutdown| _ = node.shutdown.set(shutdown.clone());
+            let end = storeserver::simulate(&line, disk, on_bound).map_err(|e| e.to_string());
+            info!("has ended: {end:?}");
+            node.end.set(end).unwrap();
+        });
+        self.nodes[&host].process.set(process).unwrap();
+    }
+
+    /// Does something to the process of a host, unless that has ended.
+    fn signal(&self, host: Host, what: &str, act: impl FnOnce(ProcessId)) {
+        if self.end(host).is_none() {
+            info!("{what} .{host}");
+            act(*self.nodes[&host].process.get().unwrap());
+        }
+    }
+
+    pub fn kill(&self, host: Host) {
+        self.signal(host, "kills", kernel::kill);
+        let _ = self.nodes[&host].end.set(Err("killed".into()));
+    }
+
+    /// The host stays silent until a node is started on it.
+    pub fn cut_power(&self, host: Host) {
+        info!("cuts the power of .{host}");
+        kernel::set_online(host, false);
+        self.kill(host);
+        self.disks[&host].cut_power();
+    }
+
+    /// Asks a node to leave. One that has not bound its port just ends.
+    pub fn interrupt(&self, host: Host) {
+        match self.nodes[&host].shutdown.get().cloned() {
+            Some(shutdown) => self.signal(host, "presses ctrl-C at", |process| {
+                kernel::spawn_in(process, move || shutdown.request())
+            }),
+            None => self.kill(host),
+        }
+    }
+
+    /// Waits for the end of a node.
+    pub fn wait_for_end(&self, host: Host) -> &Result<(), String> {
+        eventually(SETTLE_TIME, || self.end(host).is_some());
+        self.end(host)
+            .unwrap_or_else(|| panic!(".{host} does not end"))
+    }
+
+    pub fn stop(&self, host: Host) {
+        self.signal(host, "stops", kernel::stop);
+    }
+
+    pub fn resume(&self, host: Host) {
+        self.signal(host, "continues", kernel::resume);
+    }
+
+    /// Lets a machine sleep. Blocks until it wakes.
+    pub fn suspend(&self, host: Host, time: Duration) {
+        kernel::set_online(host, false);
+        self.signal(host, "suspends the machine", |process| {
+            kernel::suspend(process, time)
+        });
+        sleep(time);
+        kernel::set_online(host, true);
+        self.resume(host);
+    }
+
+    /// Steps the wall clock of a host, to so many milliseconds ahead of the true time.
+    pub fn set_clock(&self, host: Host, ahead: i64) {
+        info!("sets the clock of .{host} to {ahead:+} ms");
+        kernel::set_clock(host, ahead);
+    }
+
+    pub fn set_disk(&self, host: Host, health: Health) {
+        info!("the disk of .{host} is {health:?}");
+        self.disks[&host].set_health(health);
+    }
+
+    /// Gives a host without a running node an empty disk.
+    pub fn replace_disk(&mut self, host: Host) {
+        info!("replaces the disk of .{host}");
+        self.disks.insert(host, Arc::default());
+        let _ = fs::remove_dir_all(host.to_string());
+    }
+
+    /// Moves the disk of a host without a running node to a new host.
+    pub fn move_disk(&mut self, from: Host, to: Host) {
+        info!("moves the disk of .{from} to .{to}");
+        let disk = self.disks.insert(from, Arc::default()).unwrap();
+        self.disks.insert(to, disk);
+        let _ = fs::rename(from.to_string(), to.to_string());
+    }
+
+    /// Spoils the links from some hosts to others.
+    pub fn spoil(&self, from: &[Host], to: &[Host], link: Link) {
+        info!("from {from:?} to {to:?}: {link:?}");
+        for from in from {
+            to.iter()
+                .filter(|to| *to != from)
+                .for_each(|to| kernel::set_link(*from, *to, link));
+        }
+    }
+
+    /// Spoils the links between these hosts and all other nodes, in both directions. Clients reach all.
+    pub fn split(&self, side: &[Host], link: Link) {
+        let others: Vec<Host> = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|host| !side.contains(host))
+            .collect();
+        self.spoil(side, &others, link);
+        self.spoil(&others, side, link);
+    }
+
+    pub fn heal(&self) {
+        info!("heals all links");
+        kernel::heal_links();
+    }
+
+    /// `storestatus --declare-gone`, at the first node that runs.
+    pub fn declare_gone(&self, host: Host) {
+        let declared = StoreStatus::declare_gone(
+            &Dialer::default(),
+            &location(self.running()[0]),
+            &location(host),
+        );
+        info!("declares .{host} gone: {declared:?}");
+    }
+
+    /// Waits until all nodes that run are settled in one network.
+    pub fn settle(&self) {
+        if !eventually(SETTLE_TIME, || self.is_settled()) {
+            for host in self.running() {
+                info!(
+                    ".{host}: {:?}",
+                    stats(host).map(|stats| NodeStats {
+                        server: None,
+                        ..stats
+                    })
+                );
+            }
+            panic!("the network does not settle within {SETTLE_TIME:?}");
+        }
+        info!("settled: {:?}", self.running());
+    }
+
+    fn is_settled(&self) -> bool {
+        let (running, mut placement) = (self.running(), None);
+        let is_settled = |host: &Host| {
+            let ask = |node: &mut StoreSyncClient<_, _>| Ok((node.get_all()?, node.stats(false)?));
+            let reply = Dialer::default().call(StoreSyncClient::new, &location(*host), ask);
+            reply.is_ok_and(|(ring, stats)| {
+                ring.len() == running.len()
+                    && (stats.serving, stats.phase) == (Some(true), Some(Phase::SETTLED))
+                    && stats.is_stopped != Some(true)
+                    && *placement.get_or_insert(stats.placement_id) == stats.placement_id
+            })
+        };
+        running.iter().all(is_settled)
+    }
+}

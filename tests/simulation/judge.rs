@@ -1,0 +1,264 @@
+//! `Judge`: the calls of all clients, and whether their answers keep the promises. It knows nothing of
+//! how the store works.
+//!
+//! * The calls of each key are linearizable. So nothing acknowledged is lost, and no write runs twice.
+//! * A write that was refused without a doubt, or whose condition was not met, is never read.
+//! * A key that a listing lacks had no value at some moment of it.
+//! * A value with a time to live goes once, and not early.
+//! * A version names one value.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Write};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use log::debug;
+use thrifty_p2p::client::{Conditional, StoreClient, Versioned};
+use thrifty_p2p::error::Error;
+
+use crate::kernel::{self, now};
+use crate::linearizable::{Kind, Operation, Verdict, check};
+
+/// The most states that the search for an order visits.
+const LIMIT: usize = 1_000_000;
+
+/// Shared by all simulated processes. Never locked while a thread blocks.
+#[derive(Default)]
+pub struct Judge(Mutex<Records>);
+
+#[derive(Default)]
+struct Records {
+    keys: BTreeMap<String, KeyRecords>,
+    last_value: u64,
+}
+
+#[derive(Default)]
+struct KeyRecords {
+    operations: Vec<Operation>,
+    values: BTreeMap<i64, u64>,
+    /// Each call with its answer, for people.
+    calls: String,
+}
+
+/// The bytes of a value.
+pub fn bytes_of(value: u64) -> Vec<u8> {
+    value.to_string().into_bytes()
+}
+
+pub fn value_of(bytes: &Option<Vec<u8>>) -> Option<u64> {
+    Some(
+        String::from_utf8_lossy(bytes.as_ref()?)
+            .parse()
+            .expect("a value that was written"),
+    )
+}
+
+/// The guide: "A refused write has not taken effect and never will, unless the reason says that it may."
+fn has_no_effect(error: &Error) -> bool {
+    let reason = error.to_string();
+    matches!(error, Error::Remote(_, thrift::Error::User(_)))
+        && !reason.contains("may have taken effect")
+}
+
+impl Judge {
+    fn records(&self) -> MutexGuard<'_, Records> {
+        self.0.lock().unwrap()
+    }
+
+    /// A value that no other write has.
+    pub fn new_value(&self) -> u64 {
+        let mut records = self.records();
+        records.last_value += 1;
+        records.last_value
+    }
+
+    pub fn keys(&self) -> Vec<String> {
+        self.records().keys.keys().cloned().collect()
+    }
+
+    /// Records an operation that has ended now, or without `is_certain` one that may take effect at any
+    /// time from its start on.
+    pub fn record(&self, key: &str, start: Duration, kind: Kind, is_certain: bool) {
+        let (start, end) = (
+            start.as_nanos() as u64,
+            is_certain.then(|| now().as_nanos() as u64),
+        );
+        let mut records = self.records();
+        records
+            .keys
+            .entry(key.into())
+            .or_default()
+            .operations
+            .push(Operation { start, end, kind });
+    }
+
+    /// Adds a call to the story.
+    pub fn tell(
+        &self,
+        key: &str,
+        start: Duration,
+        call: impl Debug,
+        answer: Result<impl Debug, &Error>,
+    ) {
+        let (start, end, answer) = (
+            start.as_secs_f64(),
+            now().as_secs_f64(),
+            answer.map_err(Error::to_string),
+        );
+        let line = format!(
+            "{start:.6} to {end:.6} .{} {key}: {call:?} -> {answer:?}",
+            kernel::host()
+        );
+        debug!("{line}");
+        writeln!(
+            self.records().keys.entry(key.into()).or_default().calls,
+            "{line}"
+        )
+        .unwrap();
+    }
+
+    /// Records a write by its result: what it has done, if anything.
+    pub fn wrote(
+        &self,
+        key: &str,
+        start: Duration,
+        wanted: Kind,
+        done: Result<Option<Kind>, &Error>,
+    ) {
+        self.tell(key, start, wanted, done);
+        match done {
+            Ok(Some(kind)) => self.record(key, start, kind, true),
+            Err(e) if !has_no_effect(e) => self.record(key, start, wanted, false),
+            Ok(None) | Err(_) => (),
+        }
+    }
+
+    /// Records a read by its result.
+    pub fn found(&self, key: &str, start: Duration, found: Result<Option<u64>, &Error>) {
+        self.tell(key, start, "read", found);
+        if let Ok(value) = found {
+            self.record(key, start, Kind::Read(value), true);
+        }
+    }
+
+    fn name(&self, key: &str, version: i64, value: u64) {
+        let known = self
+            .records()
+            .keys
+            .entry(key.into())
+            .or_default()
+            .values
+            .insert(version, value);
+        assert!(
+            known.is_none_or(|known| known == value),
+            "version {version} of {key} had {known:?} and {value}"
+        );
+    }
+
+    pub fn read(&self, client: &StoreClient, key: &str) -> Result<Versioned, Error> {
+        let (start, read) = (now(), client.read(key.as_bytes()));
+        self.found(key, start, read.as_ref().map(|read| value_of(&read.value)));
+        let read = read?;
+        value_of(&read.value).inspect(|value| self.name(key, read.version, *value));
+        Ok(read)
+    }
+
+    pub fn put(&self, client: &StoreClient, key: &str) -> Result<(), Error> {
+        let (start, value) = (now(), self.new_value());
+        let (result, kind) = (
+            client.put(key.as_bytes(), &bytes_of(value)),
+            Kind::Write(value),
+        );
+        self.wrote(key, start, kind, result.as_ref().map(|()| Some(kind)));
+        result
+    }
+
+    /// Writes a value that may be gone after `ttl`, less what clocks may differ by.
+    pub fn put_expiring(
+        &self,
+        client: &StoreClient,
+        key: &str,
+        ttl: Duration,
+        skew: Duration,
+    ) -> Result<(), Error> {
+        let (start, value) = (now(), self.new_value());
+        let (result, kind) = (
+            client.put_expiring(key.as_bytes(), &bytes_of(value), ttl, None),
+            Kind::Write(value),
+        );
+        self.wrote(key, start, kind, result.as_ref().map(|_| Some(kind)));
+        self.record(key, start + ttl.saturating_sub(skew), Kind::Delete, false);
+        result.map(drop)
+    }
+
+    pub fn delete(&self, client: &StoreClient, key: &str) -> Result<bool, Error> {
+        let (start, result) = (now(), client.delete(key.as_bytes()));
+        let done = |existed: &bool| {
+            Some(if *existed {
+                Kind::Delete
+            } else {
+                Kind::Read(None)
+            })
+        };
+        self.wrote(key, start, Kind::Delete, result.as_ref().map(done));
+        result
+    }
+
+    /// Writes if the key still has what was read, or without that if it has no value.
+    pub fn swap(
+        &self,
+        client: &StoreClient,
+        key: &str,
+        read: Option<&Versioned>,
+    ) -> Result<Conditional, Error> {
+        let (from, version) = read.map_or((None, 0), |read| (value_of(&read.value), read.version));
+        let (start, value) = (now(), self.new_value());
+        let (result, kind) = (
+            client.put_if(key.as_bytes(), &bytes_of(value), version),
+            Kind::Swap {
+                from,
+                to: Some(value),
+            },
+        );
+        let done = |result: &Conditional| match result {
+            Conditional::Written(version) => {
+                self.name(key, *version, value);
+                Some(kind)
+            }
+            Conditional::Differs(0) => Some(Kind::Read(None)),
+            Conditional::Differs(_) => None,
+        };
+        self.wrote(key, start, kind, result.as_ref().map(done));
+        result
+    }
+
+    pub fn list(&self, client: &StoreClient) -> Result<(), Error> {
+        let (start, keys) = (now(), self.keys());
+        let page = client.list(b"", b"", usize::MAX)?;
+        assert!(
+            page.keys.is_sorted_by(|one, next| one.key < next.key),
+            "a listing has each key once, in order"
+        );
+        for key in keys {
+            if !page.keys.iter().any(|listed| listed.key == key.as_bytes()) {
+                self.tell(&key, start, "list", Ok("missing"));
+                self.record(&key, start, Kind::Read(None), true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Panics if a promise was broken. No call is in progress.
+    pub fn check(&self) {
+        for (key, records) in &self.records().keys {
+            match check(&records.operations, LIMIT) {
+                Verdict::Linearizable => (),
+                Verdict::Undecided => panic!("the calls of {key} are too many to be checked"),
+                Verdict::Violation(found) => {
+                    eprintln!("\nAll calls of {key}:\n{}", records.calls);
+                    panic!("the calls of {key} are not linearizable\n{found}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The simulated kernel of all hosts: processes, threads, clocks and a network, from one seed. It knows
+//! nothing of the store. This file has what a world can do with it.
+
+mod calls;
+mod network;
+mod scheduler;
+mod state;
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use thrifty_p2p::sys::simulated::kernel::KERNEL;
+use thrifty_p2p::sys::simulated::thread::Builder;
+pub use thrifty_p2p::sys::simulated::thread::sleep;
+
+use network::Network;
+pub use network::{Link, address_of};
+pub use scheduler::{Host, ProcessId, now};
+use scheduler::{Scheduler, Wait};
+use state::{STATE, State, Watcher, block, me, state};
+
+/// Makes this process a simulated one, for good. The caller goes on as the only thread of host 0.
+pub fn boot(seed: u64) {
+    let (mut scheduler, mut network) = (Scheduler::new(seed), Network::default());
+    network.late_odds = [0, 10, 30, 100][scheduler.random.below(4)];
+    let state = State {
+        preempt_odds: [20, 100, 1_000][scheduler.random.below(3)],
+        scheduler,
+        network,
+        clocks: Default::default(),
+        names: Default::default(),
+        watchers: Vec::new(),
+        new_process: None,
+    };
+    assert!(STATE.set(Mutex::new(state)).is_ok() && KERNEL.set(&calls::SystemCalls).is_ok());
+}
+
+/// How often a thread was chosen, and a hash of which one when.
+pub fn trace() -> (u64, u64) {
+    let scheduler = &state().scheduler;
+    (scheduler.steps, scheduler.trace)
+}
+
+/// The host of the caller.
+pub fn host() -> Host {
+    state().host()
+}
+
+pub const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// A random number.
+pub fn below(bound: usize) -> usize {
+    state().scheduler.random.below(bound)
+}
+
+pub fn one_in(odds: usize) -> bool {
+    below(odds) == 0
+}
+
+pub fn any<T: Clone>(items: &[T]) -> T {
+    items[below(items.len())].clone()
+}
+
+/// A random time of up to so many milliseconds.
+pub fn up_to(millis: usize) -> Duration {
+    Duration::from_micros(below(millis * 1_000) as u64)
+}
+
+/// Starts a process, which ends with all its threads when `main` returns.
+pub fn start(host: Host, main: impl FnOnce() + Send + 'static) -> ProcessId {
+    let process = state().scheduler.add_process(host);
+    spawn_in(process, move || {
+        main();
+        kill(process);
+    });
+    process
+}
+
+/// Starts a thread in a process, as a signal does.
+pub fn spawn_in(process: ProcessId, body: impl FnOnce() + Send + 'static) {
+    state().new_process = Some(process);
+    Builder::new().spawn(body).unwrap();
+}
+
+/// SIGKILL.
+pub fn kill(process: ProcessId) {
+    stop(process);
+    let State {
+        scheduler, network, ..
+    } = &mut *state();
+    network.close_all(scheduler, process);
+}
+
+/// SIGSTOP.
+pub fn stop(process: ProcessId) {
+    state().scheduler.processes[process].is_stopped = true;
+}
+
+/// SIGCONT, for a process that was not killed.
+pub fn resume(process: ProcessId) {
+    state().scheduler.resume(process);
+}
+
+/// Stops a process whose machine will sleep for that time.
+pub fn suspend(process: ProcessId, time: Duration) {
+    stop(process);
+    state().scheduler.postpone_timeouts(process, time);
+}
+
+/// A host that is not online sends and receives nothing.
+pub fn set_online(host: Host, is_online: bool) {
+    let offline = &mut state().network.offline;
+    match is_online {
+        true => offline.remove(&host),
+        false => offline.insert(host),
+    };
+}
+
+pub fn set_link(from: Host, to: Host, link: Link) {
+    state().network.links.insert((from, to), link);
+}
+
+pub fn heal_links() {
+    state().network.links.clear();
+}
+
+/// Steps the wall clock of a host, to so many milliseconds ahead of the true time.
+pub fn set_clock(host: Host, ahead: i64) {
+    state().clocks.insert(host, ahead);
+}
+
+/// From now on the name resolves.
+pub fn set_name(name: &str, host: Host) {
+    state().names.insert(name.into(), host);
+}
+
+/// Blocks until anybody has sent a call of that Thrift method, and returns from which host to which.
+/// The call has not arrived then, and its sender has done nothing since.
+pub fn wait_for_call(method: &'static str, timeout: Duration) -> Option<(Host, Host)> {
+    let (mut locked, thread, call) = (state(), me(), None);
+    locked.watchers.push(Watcher {
+        thread,
+        method,
+        call,
+    });
+    block(locked, Wait::Time, timeout);
+    let watchers = &mut state().watchers;
+    let own = watchers.iter().position(|watcher| watcher.thread == thread);
+    watchers.remove(own.unwrap()).call
+}
+
+/// Polls until the condition is met. False if it is not in that time.
+pub fn eventually(time: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    let (deadline, mut pause) = (now() + time, ms(5));
+    while !condition() {
+        if now() > deadline {
+            return false;
+        }
+        sleep(pause);
+        pause = ms(250).min(pause * 2);
+    }
+    true
+}

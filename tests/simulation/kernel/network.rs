@@ -1,0 +1,332 @@
+//! `Network`: TCP in memory.
+//!
+//! As with TCP, the bytes of a connection arrive in order and once. A lost packet is sent again after
+//! a pause that doubles, so loss is delay, and what was sent into a cut arrives after it has healed.
+//! Calls are repeated by their callers, when a connection breaks.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::time::Duration;
+
+use thrifty_p2p::membership::Rng;
+use thrifty_p2p::sys::simulated::kernel::SocketId;
+
+use super::scheduler::{Host, ProcessId, Scheduler, Timer, Wait};
+
+/// The pauses before a lost packet is sent again, the first and the longest.
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_millis(3_200);
+
+/// The address of a host, of a range that is reserved for documentation.
+pub fn address_of(host: Host) -> IpAddr {
+    [203, 0, 113, host].into()
+}
+
+pub fn host_of(address: SocketAddr) -> Host {
+    match address.ip() {
+        IpAddr::V4(ip) => ip.octets()[3],
+        IpAddr::V6(ip) => panic!("no host has the address {ip}"),
+    }
+}
+
+/// What is wrong with the way from one host to another.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Link {
+    /// Nothing arrives.
+    Drops,
+    /// A firewall refuses new connections and resets open ones.
+    Rejects,
+    /// Every packet takes that much longer.
+    Delays(Duration),
+    /// Calls of one method do.
+    DelaysCalls(&'static str, Duration),
+    /// One packet in so many is lost.
+    Loses(usize),
+    /// One packet in so many is cut off, and its connection ends.
+    Breaks(usize),
+}
+
+enum Packet {
+    Bytes(Vec<u8>),
+    End,
+    Reset,
+}
+
+pub struct Socket {
+    pub address: SocketAddr,
+    /// The other end. A listener has itself.
+    pub peer: SocketId,
+    pub read_timeout: Duration,
+    pub resets_on_close: bool,
+    /// Connections that wait at a listener.
+    pub backlog: VecDeque<SocketId>,
+    process: ProcessId,
+    /// What has not arrived at the peer. There is a timer for the first one.
+    sent: VecDeque<Packet>,
+    /// The pause after the last loss. Zero if the last packet has arrived.
+    pause: Duration,
+    received: Vec<u8>,
+    has_sent_all: bool,
+    has_received_all: bool,
+    is_reset: bool,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+pub struct Network {
+    pub sockets: Vec<Socket>,
+    pub links: BTreeMap<(Host, Host), Link>,
+    /// Hosts that are off or asleep.
+    pub offline: BTreeSet<Host>,
+    /// One packet in so many is late by up to 40 ms. None for 0.
+    pub late_odds: usize,
+    listeners: BTreeMap<SocketAddr, SocketId>,
+}
+
+/// The method, if these bytes begin a call in Thrift's binary protocol.
+pub fn method_of(bytes: &[u8]) -> Option<&[u8]> {
+    match bytes {
+        [0x80, 1, 0, 1, 0, 0, 0, length, rest @ ..] => rest.get(..usize::from(*length)),
+        _ => None,
+    }
+}
+
+impl Socket {
+    pub fn is_readable(&self) -> bool {
+        !self.received.is_empty()
+            || self.has_received_all
+            || self.is_reset
+            || !self.backlog.is_empty()
+    }
+
+    pub fn read(&mut self, buffer: &mut [u8], is_peek: bool) -> io::Result<usize> {
+        if self.received.is_empty() && self.is_reset {
+            return Err(ErrorKind::ConnectionReset.into());
+        }
+        let count = buffer.len().min(self.received.len());
+        buffer[..count].copy_from_slice(&self.received[..count]);
+        if !is_peek {
+            self.received = self.received.split_off(count);
+        }
+        Ok(count)
+    }
+}
+
+impl Network {
+    pub fn link(&self, from: Host, to: Host) -> Option<Link> {
+        if from != to && (self.offline.contains(&from) || self.offline.contains(&to)) {
+            return Some(Link::Drops);
+        }
+        self.links.get(&(from, to)).copied()
+    }
+
+    /// How long a packet with these bytes takes.
+    pub fn latency(&self, (from, to): (Host, Host), bytes: &[u8], random: &mut Rng) -> Duration {
+        let is_late = self.late_odds > 0 && random.below(self.late_odds) == 0;
+        let micros = 50 + random.below(if is_late { 40_000 } else { 500 });
+        let more = match self.link(from, to) {
+            Some(Link::Delays(time)) => time,
+            Some(Link::DelaysCalls(method, time))
+                if method_of(bytes) == Some(method.as_bytes()) =>
+            {
+                time
+            }
+            _ => Duration::ZERO,
+        };
+        Duration::from_micros(micros as u64) + more
+    }
+
+    pub fn listen(&mut self, process: ProcessId, address: SocketAddr) -> io::Result<SocketId> {
+        if self.listeners.contains_key(&address) {
+            return Err(ErrorKind::AddrInUse.into());
+        }
+        let id = self.sockets.len();
+        self.add_socket(process, address, id);
+        self.listeners.insert(address, id);
+        Ok(id)
+    }
+
+    /// Ends a handshake whose packets have arrived.
+    pub fn connect(
+        &mut self,
+        scheduler: &mut Scheduler,
+        process: ProcessId,
+        to: SocketAddr,
+    ) -> io::Result<SocketId> {
+        let listener = *self
+            .listeners
+            .get(&to)
+            .ok_or(ErrorKind::ConnectionRefused)?;
+        let (id, host) = (self.sockets.len(), scheduler.processes[process].host);
+        let from = SocketAddr::new(address_of(host), 0x8000 | id as u16);
+        self.add_socket(process, from, id + 1);
+        self.add_socket(self.sockets[listener].process, to, id);
+        self.sockets[listener].backlog.push_back(id + 1);
+        self.wake_readers(scheduler, listener);
+        Ok(id)
+    }
+
+    fn add_socket(&mut self, process: ProcessId, address: SocketAddr, peer: SocketId) {
+        self.sockets.push(Socket {
+            address,
+            peer,
+            read_timeout: Duration::MAX,
+            resets_on_close: false,
+            backlog: VecDeque::new(),
+            process,
+            sent: VecDeque::new(),
+            pause: Duration::ZERO,
+            received: Vec::new(),
+            has_sent_all: false,
+            has_received_all: false,
+            is_reset: false,
+            is_closed: false,
+        });
+    }
+
+    /// The host of a socket, and that of its peer.
+    pub fn hosts(&self, id: SocketId) -> (Host, Host) {
+        let socket = &self.sockets[id];
+        (
+            host_of(socket.address),
+            host_of(self.sockets[socket.peer].address),
+        )
+    }
+
+    /// Now and then it takes only a part, as a socket does whose buffer is full.
+    pub fn write(
+        &mut self,
+        scheduler: &mut Scheduler,
+        id: SocketId,
+        bytes: &[u8],
+    ) -> io::Result<usize> {
+        if self.sockets[id].is_reset || self.sockets[id].has_sent_all {
+            return Err(ErrorKind::BrokenPipe.into());
+        }
+        let count = match scheduler.random.below(50) {
+            0 => bytes.len().min(32 + scheduler.random.below(100)),
+            _ => bytes.len(),
+        };
+        self.send(scheduler, id, Packet::Bytes(bytes[..count].to_vec()));
+        Ok(count)
+    }
+
+    pub fn shutdown(&mut self, scheduler: &mut Scheduler, id: SocketId, how: Shutdown) {
+        if how != Shutdown::Write {
+            self.sockets[id].has_received_all = true;
+            self.wake_readers(scheduler, id);
+        }
+        if how != Shutdown::Read && !std::mem::replace(&mut self.sockets[id].has_sent_all, true) {
+            self.send(scheduler, id, Packet::End);
+        }
+    }
+
+    pub fn close(&mut self, scheduler: &mut Scheduler, id: SocketId) {
+        let socket = &mut self.sockets[id];
+        if std::mem::replace(&mut socket.is_closed, true) {
+            return;
+        }
+        if socket.peer == id {
+            self.listeners.remove(&socket.address);
+            for waiting in std::mem::take(&mut socket.backlog) {
+                self.close(scheduler, waiting);
+            }
+        } else if socket.resets_on_close || !socket.received.is_empty() {
+            socket.resets_on_close = true;
+            self.send(scheduler, id, Packet::Reset);
+        } else {
+            self.shutdown(scheduler, id, Shutdown::Write);
+        }
+    }
+
+    /// Closes the sockets of a process. A host that is off sends nothing any more.
+    pub fn close_all(&mut self, scheduler: &mut Scheduler, process: ProcessId) {
+        let is_off = self.offline.contains(&scheduler.processes[process].host);
+        for id in 0..self.sockets.len() {
+            if self.sockets[id].process == process {
+                self.sockets[id].resets_on_close |= is_off;
+                self.close(scheduler, id);
+            }
+        }
+    }
+
+    fn send(&mut self, scheduler: &mut Scheduler, id: SocketId, packet: Packet) {
+        self.sockets[id].sent.push_back(packet);
+        if self.sockets[id].sent.len() == 1 {
+            self.send_next(scheduler, id);
+        }
+    }
+
+    fn send_next(&self, scheduler: &mut Scheduler, id: SocketId) {
+        let bytes = match self.sockets[id].sent.front() {
+            None => return,
+            Some(Packet::Bytes(bytes)) => bytes.as_slice(),
+            Some(_) => &[],
+        };
+        let latency = self.latency(self.hosts(id), bytes, &mut scheduler.random);
+        scheduler.set_timer(latency, Timer::Packet(id));
+    }
+
+    /// The first packet that a socket has sent arrives, unless the link prevents it.
+    pub fn deliver(&mut self, scheduler: &mut Scheduler, id: SocketId) {
+        let ((from, to), peer) = (self.hosts(id), self.sockets[id].peer);
+        let random = &mut scheduler.random;
+        match self.link(from, to) {
+            Some(Link::Drops) => self.lose(scheduler, id),
+            Some(Link::Loses(odds)) if random.below(odds) == 0 => self.lose(scheduler, id),
+            Some(Link::Rejects) => self.reset(scheduler, id),
+            Some(Link::Breaks(odds)) if random.below(odds) == 0 => {
+                let last = if random.below(2) == 0 {
+                    Packet::End
+                } else {
+                    Packet::Reset
+                };
+                if let Some(Packet::Bytes(mut bytes)) = self.sockets[id].sent.pop_front() {
+                    bytes.truncate(random.below(2 * bytes.len() + 1));
+                    self.receive(scheduler, peer, Packet::Bytes(bytes));
+                }
+                self.receive(scheduler, peer, last);
+                self.reset(scheduler, id);
+            }
+            _ => {
+                self.sockets[id].pause = Duration::ZERO;
+                let packet = self.sockets[id].sent.pop_front().expect("it has a timer");
+                self.send_next(scheduler, id);
+                self.receive(scheduler, peer, packet);
+            }
+        }
+    }
+
+    fn lose(&mut self, scheduler: &mut Scheduler, id: SocketId) {
+        let socket = &mut self.sockets[id];
+        if socket.is_reset || (socket.is_closed && socket.resets_on_close) {
+            return socket.sent.clear();
+        }
+        socket.pause = (socket.pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
+        scheduler.set_timer(socket.pause, Timer::Packet(id));
+    }
+
+    fn reset(&mut self, scheduler: &mut Scheduler, id: SocketId) {
+        self.sockets[id].sent.clear();
+        self.receive(scheduler, id, Packet::Reset);
+    }
+
+    fn receive(&mut self, scheduler: &mut Scheduler, id: SocketId, packet: Packet) {
+        let socket = &mut self.sockets[id];
+        match packet {
+            Packet::Bytes(_) if socket.is_closed || socket.is_reset => {
+                self.send(scheduler, id, Packet::Reset)
+            }
+            Packet::Bytes(mut bytes) => socket.received.append(&mut bytes),
+            Packet::End => socket.has_received_all = true,
+            Packet::Reset => socket.is_reset = true,
+        }
+        self.wake_readers(scheduler, id);
+    }
+
+    fn wake_readers(&self, scheduler: &mut Scheduler, id: SocketId) {
+        let is_reader = |wait: &Wait| matches!(wait, Wait::Sockets(all) if all.contains(&id));
+        scheduler.wake_where(self.sockets[id].process, usize::MAX, is_reader);
+    }
+}

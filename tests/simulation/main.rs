@@ -1,0 +1,25 @@
+//! Whole nodes and clients, as they ship, in a world that follows from a seed.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `kernel` | threads, virtual time, clocks and a network, behind `thrifty_p2p::sys` |
+//! | `disk` | a disk that loses what was not synced |
+//! | `cluster` | hosts that run `storeserver`, and their faults |
+//! | `judge`, `workload` | what clients were told, and clients that make many calls |
+//! | `run`, `story` | a process for each seed, and what it prints |
+//! | `worlds` | the tests |
+//!
+//! The guide's page on testing tells how to repeat a run.
+
+#![cfg(target_os = "linux")]
+
+mod cluster;
+mod disk;
+mod judge;
+mod kernel;
+#[path = "../../examples/consistency/linearizable.rs"]
+mod linearizable;
+mod run;
+mod story;
+mod workload;
+mod worlds;

@@ -1,0 +1,164 @@
+//! `simulate`: runs a world under seeds, each in a process of its own.
+//!
+//! Killed nodes leave their threads and memory behind, so the test program starts itself again for each
+//! seed. A panic of any thread ends that process, and its output is the story of the run.
+
+use std::fs::{self, File};
+use std::ops::Range;
+use std::process::{self, Command};
+use std::sync::{Condvar, LazyLock, Mutex};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+use thrifty_p2p::parallel::parallel_map;
+
+use crate::{kernel, story};
+
+/// Tells a child process its seed and its processor.
+const CHILD: &str = "SIMULATION_CHILD";
+/// A run that takes so long in real time has a thread that never blocks, or blocks outside the kernel.
+const REAL_TIME: Duration = Duration::from_secs(300);
+
+/// The processors that no run uses. Threads hand over much faster on one than between two.
+static FREE: LazyLock<Mutex<Vec<usize>>> = LazyLock::new(|| {
+    let allowed = sched_getaffinity(Pid::this()).unwrap();
+    Mutex::new(
+        (0..CpuSet::count())
+            .filter(|cpu| allowed.is_set(*cpu) == Ok(true))
+            .collect(),
+    )
+});
+static FREED: Condvar = Condvar::new();
+
+/// How a run has ended.
+pub struct Run {
+    pub seed: u64,
+    pub is_broken: bool,
+    pub story: String,
+}
+
+impl Run {
+    pub fn last_line(&self) -> &str {
+        self.story.lines().last().unwrap_or_default()
+    }
+}
+
+fn number(variable: &str) -> Option<u64> {
+    Some(env::var(variable).ok()?.parse().expect(variable))
+}
+
+/// Runs a world under so many seeds, unless variables choose others. Must be all that its test does.
+pub fn simulate(seeds: u64, world: impl FnOnce()) {
+    simulate_seeds(seeds, |_| world());
+}
+
+/// The same for a world that takes its cases in turn, by the seed.
+pub fn simulate_seeds(seeds: u64, world: impl FnOnce(u64)) {
+    let (only, first) = (
+        number("SIMULATION_SEED"),
+        number("SIMULATION_FIRST").unwrap_or(0),
+    );
+    let count = seeds * number("SIMULATION_TIMES").unwrap_or(1);
+    let runs = runs(
+        only.map_or(first..first + count, |seed| seed..seed + 1),
+        world,
+    );
+    let broken: Vec<&Run> = runs.iter().filter(|run| run.is_broken).collect();
+    if let Some(told) = broken.first().copied().or(only.and(runs.first())) {
+        println!("{}", told.story);
+    }
+    for run in &runs {
+        println!("seed {}: {}", run.seed, run.last_line());
+    }
+    if let Some(Run { seed, .. }) = broken.first() {
+        let (count, test) = (broken.len(), test_name());
+        panic!(
+            "{count} of {} runs broke a promise; repeat one by SIMULATION_SEED={seed} cargo test --test simulation {test}",
+            runs.len()
+        );
+    }
+}
+
+/// The runs of a world, in the order of their seeds. In a child process it runs the world and exits.
+pub fn runs(seeds: Range<u64>, world: impl FnOnce(u64)) -> Vec<Run> {
+    if let Ok(child) = env::var(CHILD) {
+        let (seed, cpu) = child.split_once(' ').unwrap();
+        run_here(seed.parse().unwrap(), cpu.parse().unwrap(), world);
+    }
+    let (seeds, test) = (seeds.collect::<Vec<_>>(), test_name());
+    let parallel = thread::available_parallelism().map_or(1, usize::from);
+    let mut runs = parallel_map(&seeds, parallel, |seed| {
+        let cpu = FREED
+            .wait_while(FREE.lock().unwrap(), |free| free.is_empty())
+            .unwrap()
+            .remove(0);
+        let run = run_child(&test, *seed, cpu);
+        FREE.lock().unwrap().push(cpu);
+        FREED.notify_one();
+        run
+    });
+    assert_eq!(runs.len(), seeds.len(), "every seed has run");
+    runs.sort_by_key(|run| run.seed);
+    runs
+}
+
+fn test_name() -> String {
+    thread::current().name().expect("a test's thread").into()
+}
+
+fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
+    let folder = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .unwrap();
+    let path = folder.path().join("story");
+    let mut child = Command::new(env::current_exe().unwrap())
+        .args(["--exact", test, "--nocapture", "--include-ignored"])
+        .env_clear()
+        .envs(env::vars().filter(|(name, _)| name.starts_with("SIMULATION_")))
+        .env(CHILD, format!("{seed} {cpu}"))
+        .current_dir(&folder)
+        .stdout(process::Stdio::null())
+        .stderr(File::create(&path).unwrap())
+        .spawn()
+        .unwrap();
+    let began = Instant::now();
+    while child.try_wait().unwrap().is_none() && began.elapsed() < REAL_TIME {
+        thread::sleep(Duration::from_millis(10));
+    }
+    child.kill().unwrap();
+    let (status, mut story) = (child.wait().unwrap(), fs::read_to_string(path).unwrap());
+    if status.code().is_none() {
+        story += &format!(
+            "BROKEN: the run ended by {status} after {:?}\n",
+            began.elapsed()
+        );
+    }
+    let is_broken = !status.success() || story.is_empty();
+    Run {
+        seed,
+        is_broken,
+        story,
+    }
+}
+
+fn run_here(seed: u64, cpu: usize, world: impl FnOnce(u64)) -> ! {
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu).unwrap();
+    sched_setaffinity(Pid::from_raw(0), &cpus).unwrap();
+    std::panic::set_hook(Box::new(|panic| {
+        let message = panic.to_string();
+        eprintln!(
+            "{message}\nBROKEN: {}",
+            message.lines().nth(1).unwrap_or_default()
+        );
+        process::exit(1);
+    }));
+    kernel::boot(seed);
+    story::begin();
+    world(seed);
+    let ((steps, trace), time) = (kernel::trace(), kernel::now().as_secs());
+    eprintln!("{time} virtual seconds, {steps} steps, trace {trace:016x}");
+    process::exit(0);
+}

@@ -1,0 +1,60 @@
+//! The story of a run: what the world did and what the nodes logged, by virtual time and host.
+
+use std::sync::Mutex;
+
+use log::{LevelFilter, Log, Metadata, Record};
+
+use crate::kernel::{self, Host};
+
+/// The lines at the level `info` and above.
+static LINES: Mutex<Vec<(Host, String)>> = Mutex::new(Vec::new());
+
+/// Prints the lines up to this level.
+struct Story(LevelFilter);
+
+/// `SIMULATION_LOG=debug` adds every call of a client, and what nodes log with `-v`.
+pub fn begin() {
+    let level =
+        std::env::var("SIMULATION_LOG").map_or(Ok(LevelFilter::Info), |level| level.parse());
+    log::set_boxed_logger(Box::new(Story(level.expect("SIMULATION_LOG")))).unwrap();
+    // The arguments of every line are computed, so that the level does not change the run.
+    log::set_max_level(LevelFilter::Debug);
+}
+
+/// Has a process on that host logged this?
+pub fn has_logged(host: Host, part: &str) -> bool {
+    LINES
+        .lock()
+        .unwrap()
+        .iter()
+        .any(|(at, line)| *at == host && line.contains(part))
+}
+
+impl Log for Story {
+    fn enabled(&self, _: &Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if record.level() > self.0.max(LevelFilter::Info) {
+            return;
+        }
+        let (host, line) = (kernel::host(), record.args().to_string());
+        let who = if host == 0 {
+            "WORLD".into()
+        } else {
+            format!(".{host}")
+        };
+        let shown = format!(
+            "{:10.6} {who:5} {}\n",
+            kernel::now().as_secs_f64(),
+            line.replace("203.0.113", "")
+        );
+        eprint!("{shown}");
+        if record.level() <= LevelFilter::Info {
+            LINES.lock().unwrap().push((host, line));
+        }
+    }
+
+    fn flush(&self) {}
+}

@@ -1,0 +1,254 @@
+//! `Workload`: clients of both kinds that make every kind of call, on few keys, before a judge.
+//!
+//! Calls cost real time and quiet seconds hardly any. So the clients are slow, except when the world is
+//! about to do something and while nodes tell each other of a rebalance.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use log::info;
+use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::store::placement::Key;
+
+use crate::cluster::{Cluster, client, location};
+use crate::judge::{Judge, bytes_of, value_of};
+use crate::kernel::{self, Host, any, below, eventually, ms, now, one_in, sleep, up_to};
+use crate::linearizable::Kind;
+
+/// The hosts of the clients.
+pub const CLIENTS: [Host; 4] = [101, 102, 103, 104];
+
+/// Keys that get most calls, and keys that get so few that a lost write is not overwritten.
+const HOT_KEYS: usize = 3;
+const COLD_KEYS: usize = 24;
+/// The key whose values expire.
+const LEASE: &str = "lease";
+const MAX_TTL: usize = 2_000;
+
+/// A cheap handle.
+#[derive(Clone)]
+pub struct Workload(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    judge: Judge,
+    /// The nodes that new clients know.
+    nodes: Mutex<Vec<Host>>,
+    /// Client processes that have not ended.
+    clients: AtomicUsize,
+    is_over: AtomicBool,
+    /// By how much the clocks of nodes may differ.
+    skew: Duration,
+}
+
+fn any_key() -> String {
+    match one_in(3) {
+        true => format!("cold{}", below(COLD_KEYS)),
+        false => format!("hot{}", below(HOT_KEYS)),
+    }
+}
+
+impl Workload {
+    /// Writes some keys and starts the clients. `skew` is by how much clocks will differ.
+    pub fn start(cluster: &Cluster, skew: Duration) -> Workload {
+        // A time to live is rounded to milliseconds at each hop.
+        let workload = Workload(Arc::new(Shared {
+            skew: skew.saturating_add(ms(5)),
+            ..Shared::default()
+        }));
+        workload.learn_nodes(cluster);
+        let first = workload.any_client();
+        for key in 0..COLD_KEYS {
+            workload.judge().put(&first, &format!("cold{key}")).unwrap();
+        }
+        for host in CLIENTS {
+            workload.spawn(host, |workload| {
+                while !workload.0.is_over.load(Relaxed) {
+                    workload.run_client(10, || {
+                        sleep(up_to(60));
+                        kernel::wait_for_call("rebalance_status", up_to(2_000));
+                    });
+                }
+            });
+        }
+        workload
+    }
+
+    pub fn judge(&self) -> &Judge {
+        &self.0.judge
+    }
+
+    /// New clients call the nodes that run now.
+    pub fn learn_nodes(&self, cluster: &Cluster) {
+        *self.0.nodes.lock().unwrap() = cluster.running();
+    }
+
+    /// Starts further clients, which make some calls in quick succession.
+    pub fn rush(&self) {
+        for host in CLIENTS {
+            self.spawn(host, |workload| workload.run_client(8, || sleep(up_to(4))));
+        }
+    }
+
+    /// Starts to read each hot key at one node.
+    pub fn probe(&self, node: Host) {
+        for key in 0..HOT_KEYS {
+            self.spawn(any(&CLIENTS), move |workload| {
+                _ = workload.judge().read(&client(node), &format!("hot{key}"))
+            });
+        }
+    }
+
+    /// Ends the clients, reads and writes in the settled network, and lets the judge check all.
+    pub fn finish(self, cluster: &Cluster) {
+        self.0.is_over.store(true, Relaxed);
+        assert!(
+            eventually(ms(120_000), || self.0.clients.load(Relaxed) == 0),
+            "a call does not end"
+        );
+        cluster.settle();
+        sleep(ms(MAX_TTL as u64));
+        info!("reads all keys");
+        let (judge, clients) = (
+            self.judge(),
+            cluster
+                .running()
+                .into_iter()
+                .map(client)
+                .collect::<Vec<_>>(),
+        );
+        for (key, client) in judge.keys().iter().zip(clients.iter().cycle()) {
+            let read = judge
+                .read(client, key)
+                .expect("a settled network serves reads");
+            let may_live = key != LEASE || self.0.skew > ms(100);
+            assert!(
+                may_live || read.value.is_none(),
+                "a value outlives its time"
+            );
+        }
+        judge
+            .list(&clients[0])
+            .expect("a settled network lists its keys");
+        for client in &clients {
+            judge
+                .put(client, &any_key())
+                .expect("a settled network serves writes");
+        }
+        judge.check();
+    }
+
+    fn spawn(&self, host: Host, main: impl FnOnce(&Workload) + Send + 'static) {
+        let workload = self.clone();
+        self.0.clients.fetch_add(1, Relaxed);
+        kernel::start(host, move || {
+            main(&workload);
+            workload.0.clients.fetch_sub(1, Relaxed);
+        });
+    }
+
+    fn any_node(&self) -> Host {
+        any(&self.0.nodes.lock().unwrap())
+    }
+
+    fn any_client(&self) -> StoreClient {
+        let nodes = (0..=below(3)).map(|_| location(self.any_node()));
+        StoreClient::of(Dialer::default(), nodes.collect())
+    }
+
+    /// One client of either kind makes so many calls.
+    fn run_client(&self, calls: usize, pause: impl Fn() + Sync) {
+        let repeat = |calls: usize, call: &dyn Fn()| {
+            for _ in (0..calls).take_while(|_| !self.0.is_over.load(Relaxed)) {
+                call();
+                pause();
+            }
+        };
+        match one_in(3).then(|| RingClient::connect(&location(self.any_node()))) {
+            Some(Ok(ring)) => {
+                _ = parallel_map(&[(); 2], 2, |()| {
+                    repeat(calls / 2, &|| self.call_ring(&ring))
+                })
+            }
+            _ => {
+                let client = self.any_client();
+                repeat(calls, &|| self.call_node(&client));
+            }
+        }
+    }
+
+    fn call_node(&self, client: &StoreClient) {
+        let (judge, key) = (self.judge(), any_key());
+        // A failure is for the judge.
+        let _ = match below(40) {
+            0..12 => judge.read(client, &key).map(drop),
+            12..22 => judge.put(client, &key),
+            22..26 => judge.delete(client, &key).map(drop),
+            26..29 => judge.swap(client, &key, None).map(drop),
+            29..36 => judge
+                .read(client, &key)
+                .and_then(|read| judge.swap(client, &key, Some(&read)))
+                .map(drop),
+            36 => judge.put_expiring(client, LEASE, ms(1) + up_to(MAX_TTL - 1), self.0.skew),
+            37 if one_in(4) => judge.list(client),
+            38 => return self.delete_twice(client),
+            _ => judge.read(client, LEASE).map(drop),
+        };
+    }
+
+    /// Of two deletions of one value at the same time, one finds it.
+    fn delete_twice(&self, client: &StoreClient) {
+        let key = format!("once{}", self.judge().new_value());
+        if self.judge().put(client, &key).is_ok() {
+            let found = parallel_map(&[(); 2], 2, |()| {
+                self.judge().delete(&self.any_client(), &key).ok()
+            });
+            assert!(
+                found != [Some(true); 2],
+                "two deletions have found the value of {key}"
+            );
+        }
+    }
+
+    fn call_ring(&self, ring: &RingClient) {
+        let (judge, start) = (self.judge(), now());
+        let mut keys: Vec<String> = (0..any(&[1, 1, 4])).map(|_| any_key()).collect();
+        keys.sort();
+        keys.dedup();
+        if one_in(2) {
+            let read = match &keys[..] {
+                [key] => ring.get(key.as_bytes()).map(|value| vec![value]),
+                _ => ring.get_many(&keys),
+            };
+            for (index, key) in keys.iter().enumerate() {
+                judge.found(
+                    key,
+                    start,
+                    read.as_ref().map(|values| value_of(&values[index])),
+                );
+            }
+            return;
+        }
+        let writes: Vec<_> = keys
+            .iter()
+            .map(|key| (key, (!one_in(6)).then(|| judge.new_value())))
+            .collect();
+        let sent = writes.iter().map(|(key, value)| {
+            (
+                Key::new(key.as_bytes()),
+                value.map(|value| bytes_of(value).into()),
+            )
+        });
+        let result = ring.write_many(&sent.collect::<Vec<_>>());
+        for (key, value) in writes {
+            // After an error any of the writes may have taken effect.
+            let kind = value.map_or(Kind::Delete, Kind::Write);
+            judge.tell(key, start, kind, result.as_ref());
+            judge.record(key, start, kind, result.is_ok());
+        }
+    }
+}
