@@ -12,7 +12,8 @@
 //! | back up, list and delete keys | [`backup`] |
 //! | load CSV, TSV or JSON Lines | [`import`] |
 //! | keep keys on disk, and start again after a power cut | [`durability`] |
-//! | call a store from Rust, Python and other languages | [`clients`] |
+//! | use a store, or take a share of work, in Python | [`python`] |
+//! | call a store from Rust and other languages | [`clients`] |
 //! | put a Thrift service of your own on the network | [`services`] |
 //! | know what reads and writes promise; conditions, expiry | [`consistency`] |
 //! | know what happens when nodes die, hang or are split | [`failures`] |
@@ -38,4 +39,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations tls status monitoring backup import durability clients services
     consistency failures zones limits performance testing original design
+    python
 }

@@ -1,4 +1,6 @@
-"""A client of a store that calls the owner of each key.
+"""A client of a store that calls the owner of each key, to copy together with `ring.py`.
+
+It has `get`, `put` and `delete` only. The package `thrifty_p2p` in this folder has everything.
 
     thrift -r --gen py thrift/diststore.thrift          # in the clone: stubs in gen-py
     PYTHONPATH=gen-py:examples/python python
@@ -60,7 +62,8 @@ class Connection:
         host, _, port = name.rpartition(":")
         host = host.strip("[]")
         if tls:
-            self._socket = TSSLSocket(host, int(port), ssl_context=tls)
+            # The context says whether names are checked; Thrift would check them in any case.
+            self._socket = TSSLSocket(host, int(port), ssl_context=tls, validate_callback=lambda *_: None)
         else:
             self._socket = TSocket(host, int(port))
         self._socket.setTimeout(CONNECT_TIMEOUT * 1000)

@@ -141,13 +141,6 @@ with Client(at, tls=context) as store:
     print(store.get(b"b"))
 "#;
 
-/// The client of the guide.
-fn guide_client() -> &'static str {
-    let page = include_str!("../../src/guide/clients.md");
-    let (_, block) = page.split_once("```python\n").unwrap();
-    block.split("```").next().unwrap()
-}
-
 /// A Python that has the package `thrift`, and a folder with generated stubs. None, with a message,
 /// if a tool is missing.
 fn python() -> Option<(String, TempDir)> {
@@ -213,16 +206,40 @@ fn a_python_client_writes_reads_and_lists_nodes() {
     });
 }
 
-#[test]
-fn the_python_client_of_the_guide_prints_what_it_has_written() {
+/// Runs a module of the package's tests, which are in the folder `python` and start their own nodes.
+fn package_passes(module: &str) {
     let Some((python, stubs)) = python() else {
         return;
     };
-    let node = NodeProcess::start_bootstrap("storeserver");
-    let client = guide_client();
-    assert!(client.contains("localhost:9900"));
-    let client = client.replace("localhost:9900", node.at());
-    assert_eq!(printed(&python, &stubs, &["-c", &client]), "b'banana'");
+    let made = Certificates::new();
+    let programs = Path::new(common::program("storeserver")).parent().unwrap();
+    let arguments = ["600", &python, "-m", "unittest", "-v", module];
+    let output = command("timeout", &stubs, &arguments)
+        .current_dir(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/examples/python"
+        ))
+        .env("PYTHONPATH", EXAMPLES)
+        .env("PROGRAMS", programs)
+        .env("CERTIFICATES", made.path(""))
+        .output();
+    let (status, report) = ended(&output.unwrap());
+    assert_eq!(status, Some(0), "{report}");
+}
+
+#[test]
+fn the_package_does_what_the_guide_says() {
+    package_passes("test_store");
+}
+
+#[test]
+fn the_package_goes_on_or_tells_why_when_nodes_fail() {
+    package_passes("test_failures");
+}
+
+#[test]
+fn the_package_spreads_work() {
+    package_passes("test_work");
 }
 
 #[test]

@@ -1,0 +1,104 @@
+"""Names of nodes, `address:port`, from what people write and from the wire."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Collection, Iterable
+from ipaddress import IPv6Address, ip_address
+
+from .gen.locator.ttypes import Location
+
+FIRST_PORT = 9900
+
+
+def parse(peer: str) -> str:
+    """The name of `HOST` or `HOST:PORT`. An IPv6 address may be in brackets."""
+    bare = peer.removeprefix("[").removesuffix("]")
+    has_port = ":" in bare and not _is_ipv6(bare)
+    host, _, port = peer.rpartition(":") if has_port else (bare, "", str(FIRST_PORT))
+    host = host.strip("[]")
+    if not host or set(host) & set("/ ") or not port.isdecimal() or not 0 < int(port) < 65536:
+        raise ValueError(f"{peer!r} is no peer: write HOST or HOST:PORT, with a port from 1 to 65535")
+    return f"{host}:{int(port)}"
+
+
+def _is_ipv6(text: str) -> bool:
+    try:
+        IPv6Address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def given_peers(peers: Collection[str]) -> list[str]:
+    """The names of these peers, or else of those in THRIFTY_PEER. A text may have several: `A,B:9901`."""
+    for peer in peers:
+        if not isinstance(peer, str):
+            raise TypeError(f"a peer is a str such as 'localhost:9900', not {type(peer).__name__}")
+    text = ",".join(peers) or os.environ.get("THRIFTY_PEER")
+    return [parse(peer.strip()) for peer in text.split(",")] if text else []
+
+
+def split(name: str) -> tuple[str, int]:
+    host, _, port = name.rpartition(":")
+    return host, int(port)
+
+
+def name_of(location: Location) -> str:
+    """The node's name on the ring. A port's 16 bits are unsigned, though Thrift has them signed."""
+    return f"{location.address}:{location.port & 0xFFFF}"
+
+
+def location_of(name: str) -> Location:
+    host, port = split(name)
+    return Location(host, port - 65536 if port > 32767 else port)
+
+
+def family_of(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+def resolve(host: str) -> list[str]:
+    """The addresses of a host, IPv4 first. Empty if its name does not resolve."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return []
+    return sorted((str(at[0]) for *_, at in found), key=_is_ipv6)
+
+
+def is_local(name: str) -> bool:
+    """Has this node an address of this host? No packet is sent."""
+    address, port = split(name)
+    try:
+        with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+            probe.connect((address, port))  # some hosts bind any address, but have no route from it
+    except OSError:
+        return False
+    return True
+
+
+def matching(peer: str, nodes: Collection[str]) -> set[str]:
+    """The nodes that a person means by `peer`. A loopback address stands for any address of this host."""
+    if peer in nodes:
+        return {peer}
+    host, port = split(parse(peer))
+    addresses = resolve(host)
+    at_port = [node for node in nodes if split(node)[1] == port]
+    exact = {node for node in at_port if split(node)[0] in addresses}
+    if exact or not any(ip_address(address).is_loopback for address in addresses):
+        return exact
+    return {node for node in at_port if is_local(node) and not ip_address(split(node)[0]).is_loopback}
+
+
+def own_address(peers: Iterable[str]) -> str:
+    """The address of this host on the route to the peers; loopback if there is no other one."""
+    found = []
+    for host, port in map(split, peers):
+        for address in resolve(host)[:1]:
+            with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
+                if probe.connect_ex((address, port)) == 0:
+                    found.append(str(probe.getsockname()[0]))
+    return min(found, key=lambda address: ip_address(address).is_loopback, default="127.0.0.1")

@@ -1,0 +1,169 @@
+"""`Peers`: calls the nodes of one network over kept connections.
+
+There is no lock and no thread, because `fork()` copies a held lock and drops other threads. Shared state
+is replaced as a whole, or changed by one operation of a dict or deque, which is atomic.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import ssl
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from typing import TypeVar
+
+from .address import FIRST_PORT
+from .connection import FAILURES, CallFailed, Connection, now
+from .errors import Refused, Unavailable
+from .gen.diststore import ttypes
+from .tls import Tls
+
+QUESTION_TIMEOUT = 2.0  # seconds, for what a node answers without calling others
+PROBE_TIMEOUT = 0.5
+PAUSE = 0.05  # before another attempt, on average
+FAILURE_PAUSE = 1.0  # for which a node that has failed is avoided
+MAX_IDLE = 60.0  # after which a connection is not used again: a firewall may have forgotten it
+MAX_KEPT = 64  # idle connections to one node
+PROBED = range(FIRST_PORT, FIRST_PORT + 10)
+
+T = TypeVar("T")
+
+
+def pause() -> None:
+    # The generator of `random` itself belongs to the program, which may have seeded it.
+    time.sleep(PAUSE * random.SystemRandom().uniform(0.5, 1.5))
+
+
+def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]) -> str:
+    """The first node on this host whose service types are wanted. Raises `Unavailable`."""
+    reasons = []
+    for name in (f"127.0.0.1:{port}" for port in PROBED):
+        try:
+            with closing(Connection(name, tls, PROBE_TIMEOUT)) as node:
+                types = node.stub.service_types()
+            if is_wanted(types):
+                return name
+            reasons.append(f"{name} is a {''.join(types[-1:])}")
+        except ConnectionRefusedError:
+            continue
+        except FAILURES as e:
+            reasons.append(str(CallFailed.of(name, e)))
+    none = f"no peer found on localhost at ports {PROBED[0]} to {PROBED[-1]}"
+    raise Unavailable("; ".join([f"{none}: start one, name one, or set THRIFTY_PEER", *reasons[:1]]))
+
+
+class Peers:
+    """The given `seeds`, or a node of that service on this host, and the members that they have named."""
+
+    def __init__(self, seeds: list[str], service: str, tls: Tls | ssl.SSLContext | None) -> None:
+        self._service, self._tls = service, tls
+        self._context = tls.context() if isinstance(tls, Tls) else tls
+        self.seeds = seeds or [find_peer(self._context, lambda types: service in types)]
+        self._names = self.seeds  # later the node that has answered last, and the members
+        self._network = ""  # its id, once a node has told one
+        self._failed_at: dict[str, float] = {}
+        self._idle: dict[str, deque[Connection]] = {}  # connections that no call uses
+        self._process = os.getpid()  # that opened them
+
+    def __reduce__(self) -> tuple[object, ...]:
+        known = {"_names": self._names, "_network": self._network}
+        return Peers, (self.seeds, self._service, self._tls), known
+
+    def close(self) -> None:
+        self._idle = {}
+
+    def has_failed(self, name: str) -> bool:
+        return name in self._failed_at and now() < self._failed_at.get(name, 0.0) + FAILURE_PAUSE
+
+    def in_order(self, others: Iterable[str] = ()) -> list[str]:
+        """The nodes of the network and these others; the one that failed last comes last."""
+        names = dict.fromkeys([*self._names, *others])
+        return sorted(names, key=lambda name: self._failed_at.get(name, 0.0))
+
+    def call(self, name: str, body: Callable[[Connection], T], timeout: float) -> T:
+        """Makes one attempt at a node. Raises `CallFailed` or `Refused`."""
+        try:
+            connection = self._take(name, max(timeout, PAUSE))
+            try:
+                result = body(connection)
+            except BaseException:  # also ctrl-C: a late reply would be taken for that of the next call
+                connection.close()
+                raise
+        except ttypes.Refused as e:
+            raise Refused(f"{name} refuses: {e.reason}") from None
+        except (CallFailed, *FAILURES) as e:
+            self._failed_at[name] = now()
+            self._idle.pop(name, None)
+            if isinstance(e, CallFailed):
+                raise
+            raise CallFailed.of(name, e) from e
+        if connection.is_reusable:
+            connection.used_at = now()
+            self._idle.setdefault(name, deque(maxlen=MAX_KEPT)).append(connection)
+        return result
+
+    def _take(self, name: str, timeout: float) -> Connection:
+        if self._process != os.getpid():
+            # After a `fork()` the replies on these belong to the parent.
+            self._idle, self._process = {}, os.getpid()
+        try:
+            connection = self._idle[name].pop()
+        except LookupError:
+            return Connection(name, self._context, timeout)
+        if now() - connection.used_at > MAX_IDLE:
+            self._idle.pop(name, None)  # the others are older
+            return Connection(name, self._context, timeout)
+        connection.set_timeout(timeout)
+        return connection
+
+    def ask(
+        self,
+        question: Callable[[Connection], T],
+        deadline: float,
+        wait: float = 0.0,
+        others: Iterable[str] = (),
+    ) -> T:
+        """Asks one node after another until one answers. A node may take `wait` seconds longer, and the
+        deadline is later by as much. Raises `Refused`, or `Unavailable`: at once if all failures are final.
+        """
+        failures: dict[str, CallFailed] = {}
+        while True:
+            for name in self.in_order(others):
+                try:
+                    return self.call(name, question, min(QUESTION_TIMEOUT, deadline - now()) + wait)
+                except CallFailed as e:
+                    failures[name] = e
+                if now() > deadline + wait:
+                    break
+            if now() > deadline + wait or all(failure.is_final for failure in failures.values()):
+                raise Unavailable("; ".join(map(str, list(failures.values())[:5])))
+            pause()
+
+    def learn(self, question: Callable[[Connection], tuple[str, Iterable[str], T]], deadline: float) -> T:
+        """`ask` with a question that returns the name of the network, its members, and a result.
+
+        A node that has restarted into another network counts only if nobody is left of this one."""
+        foreign = []
+
+        def of_this_network(node: Connection) -> tuple[str, list[str], T]:
+            network, members, result = question(node)
+            answer = network.partition("/")[2], [node.name, *members], result
+            if self._network and answer[0] not in ("", self._network):
+                foreign.append(answer)
+                raise CallFailed(f"{node.name} belongs to another network", True)
+            return answer
+
+        try:
+            network, members, result = self.ask(of_this_network, deadline, others=self.seeds)
+        except Unavailable:
+            if not foreign or now() > deadline:
+                raise
+            network, members, result = foreign[-1]
+        self._network, self._names = network or self._network, members
+        for gone in {*self._idle.copy(), *self._failed_at.copy()}.difference(members, self.seeds):
+            self._idle.pop(gone, None)
+            self._failed_at.pop(gone, None)
+        return result

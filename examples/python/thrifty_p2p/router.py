@@ -1,0 +1,153 @@
+"""`Router`: brings reads and writes to the primaries of their keys, while nodes come and go.
+
+While a primary does not answer, another node is called, which forwards. A write has one id in all its
+attempts, so it takes effect once, however often it is sent.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from .address import name_of
+from .connection import CallFailed, Connection, now
+from .errors import Refused, Unavailable
+from .gen.diststore import ttypes
+from .peers import Peers, pause
+from .ring import Ring
+
+ATTEMPT_TIMEOUT = 5.0  # seconds; longer than it takes the nodes to find out that one of them hangs
+TOPOLOGY_AGE = 1.0  # after which the members are asked for again
+NOT_IN_TIME = "could not be reached in time"  # by this text a node tells that it has given up
+IN_DOUBT = "may have taken effect"
+
+T = TypeVar("T")
+
+
+class Topology(NamedTuple):
+    """Where keys are. The rings are empty while the nodes must route every call."""
+
+    ring: Ring
+    read_ring: Ring  # during a rebalance a key is read where it was
+    readers: set[str]  # the nodes of `read_ring` whose processes are still members
+
+    def primary(self, key: bytes, reads: bool) -> str | None:
+        if reads and self.readers and (reader := self.read_ring.owner(key)) in self.readers:
+            return reader
+        return self.ring.owner(key)
+
+
+class Router:
+    """Shared by threads without a lock, like its `Peers`. Raises `Refused` and `Unavailable`."""
+
+    def __init__(self, peers: Peers, timeout: float) -> None:
+        self._peers, self._timeout = peers, timeout
+        self._topology = Topology(Ring([]), Ring([]), set())
+        self._stale_at = 0.0
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Router, (self._peers, self._timeout)
+
+    def read(self, keys: list[bytes]) -> list[ttypes.ReadResult]:
+        """What these keys have. They fit into one message."""
+
+        def attempt(indexes: list[int], node: Connection) -> list[ttypes.ReadResult]:
+            if len(indexes) == 1:  # for which a node has a fast path
+                return [node.stub.fetch(keys[indexes[0]])]
+            return list(node.stub.fetch_many([keys[index] for index in indexes]))
+
+        return self._until_done(keys, True, attempt)
+
+    def write(self, writes: list[ttypes.Write]) -> list[ttypes.WriteResult]:
+        """Makes writes of distinct keys. They fit into one message."""
+        started = now()
+
+        def attempt(indexes: list[int], node: Connection) -> list[ttypes.WriteResult | None]:
+            start = node.by_its_clock(started)
+            batch = [writes[index] for index in indexes]
+            for write in batch:
+                write.is_retry = write.id is not None
+                # Fresh from the kernel: a counter would go on alike in all forked processes.
+                write.id = write.id or ttypes.WriteId(*struct.unpack("qq", os.urandom(16)))
+                write.started, write.deadline = start, start + int(self._timeout * 1000)
+            return [result if result.version >= 0 else None for result in node.stub.write_many(batch)]
+
+        try:
+            results = self._until_done([write.key for write in writes], False, attempt)
+        except Refused as e:
+            if any(write.is_retry for write in writes):
+                raise Unavailable(f"{e}; an earlier attempt {IN_DOUBT}") from None
+            raise
+        for write, result in zip(writes, results):
+            if result.refused is not None:
+                is_late = NOT_IN_TIME in result.refused or IN_DOUBT in result.refused
+                raise (Unavailable if is_late else Refused)(f"{write.key!r:.60}: {result.refused}")
+        return results
+
+    def _until_done(
+        self, keys: list[bytes], reads: bool, attempt: Callable[[list[int], Connection], list[T | None]]
+    ) -> list[T]:
+        """Makes attempts for the keys at some indexes until each has a result. An attempt may return
+        fewer results than it has keys."""
+        deadline, reason = now() + self._timeout, "no node has finished the call"
+        results: dict[int, T] = {}
+        while now() < deadline:
+            left = [index for index in range(len(keys)) if index not in results]
+            for name, indexes in self._by_node(keys, left, reads, deadline).items():
+                call = partial(at_serving_node, partial(attempt, indexes))
+                try:
+                    replies = self._peers.call(name, call, min(ATTEMPT_TIMEOUT, deadline - now()))
+                except CallFailed as e:
+                    replies, reason, self._stale_at = [], str(e), 0.0
+                for index, reply in zip(indexes, replies):
+                    if reply is not None:
+                        results[index] = reply
+            if len(results) == len(keys):
+                return [results[index] for index in range(len(keys))]
+            if len(results) + len(left) == len(keys):
+                pause()
+            elif reads:  # large values come in many replies
+                deadline = now() + self._timeout
+        raise Unavailable(f"no result within {self._timeout:g} s: {reason}")
+
+    def _by_node(
+        self, keys: list[bytes], indexes: list[int], reads: bool, deadline: float
+    ) -> dict[str, list[int]]:
+        if now() >= self._stale_at:
+            self._stale_at = now() + TOPOLOGY_AGE  # other threads go on with what is known
+            self._topology = self._peers.learn(self._ask_for_topology, deadline)
+        groups: dict[str, list[int]] = {}
+        for index in indexes:
+            name = self._topology.primary(keys[index], reads)
+            if name is None or self._peers.has_failed(name):
+                name = self._peers.in_order()[0]
+            groups.setdefault(name, []).append(index)
+        return groups
+
+    def _ask_for_topology(self, node: Connection) -> tuple[str, Iterable[str], Topology]:
+        reply, known = _topology_of(node), self._topology
+        members = {name_of(member.location): member.generation for member in reply.members}
+        if reply.has_legacy:
+            return reply.network, members, Topology(Ring([]), Ring([]), set())
+        before = {name_of(member.location): member.generation for member in reply.read_members}
+        readers = {name for name, _ in before.items() & members.items()}
+        return reply.network, members, Topology(known.ring.of(members), known.read_ring.of(before), readers)
+
+
+def _topology_of(node: Connection) -> ttypes.Topology:
+    try:
+        return node.stub.topology()
+    except ttypes.Refused as e:
+        raise CallFailed(f"{node.name} does not serve: {e.reason}") from None
+
+
+def at_serving_node(call: Callable[[Connection], T], node: Connection) -> T:
+    """A refusal counts only from a node that serves. One that joins, or stops in a split, has failed."""
+    try:
+        return call(node)
+    except ttypes.Refused:
+        _topology_of(node)
+        raise

@@ -1,0 +1,73 @@
+"""Nodes as child processes of a test. `python.rs` runs these tests, and sets PROGRAMS and CERTIFICATES."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import tempfile
+import time
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+
+from thrifty_p2p import Store
+
+ROOT = Path(__file__).resolve().parents[3]
+SOON = 60.0  # seconds, for what normally takes a moment
+IS_LONG = bool(os.environ.get("LONG_TESTS"))
+
+
+def eventually(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + SOON
+    while not condition():
+        assert time.monotonic() < deadline, f"not within {SOON} s: {what}"
+        time.sleep(0.05)
+
+
+def examples_of_the_guide() -> list[str]:
+    return re.findall(r"```python\n(.*?)```", (ROOT / "src/guide/python.md").read_text(), re.DOTALL)
+
+
+class Case(unittest.TestCase):
+    """A test with a folder and with processes, which end with it."""
+
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = Path(folder.name)
+        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def spawn(
+        self, *command: str, stdin: str = os.devnull, peer: str = ""
+    ) -> tuple[subprocess.Popen[bytes], Path]:
+        """Starts a process. Returns it with the file of all that it prints."""
+        environment = {**os.environ, "RUST_LOG": "info", **({"THRIFTY_PEER": peer} if peer else {})}
+        with tempfile.NamedTemporaryFile(dir=self.folder, delete=False) as log, open(stdin) as lines:
+            process = subprocess.Popen(command, stdin=lines, stdout=log, stderr=log, env=environment)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process, Path(log.name)
+
+    def node(self, *options: str, program: str = "storeserver", at: str = "127.0.0.1:0") -> str:
+        """Starts a node, and returns its name when it serves."""
+        address, port = at.split(":")
+        path = os.path.join(os.environ["PROGRAMS"], program)
+        process, log = self.spawn(path, "--advertise", address, "--bind", address, "-p", port, *options)
+        serving = re.compile(r"Starting the server at (\S+)\.\.\.")
+        eventually("the node serves", lambda: serving.search(log.read_text()) or process.poll())
+        found = serving.search(log.read_text())
+        assert found, log.read_text()
+        self.nodes[found[1]] = process
+        return found[1]
+
+    def three(self) -> list[str]:
+        """Starts a store of three nodes, and returns their names when it is safe."""
+        first = self.node("--bootstrap")
+        names = [first, self.node("-h", first), self.node("-h", first)]
+        eventually("the store is safe", lambda: all(Store(name).status().is_safe for name in names))
+        return names
+
+    def kill(self, name: str) -> None:
+        self.nodes[name].kill()
+        self.nodes[name].wait()

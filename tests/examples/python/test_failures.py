@@ -1,0 +1,126 @@
+"""Does `Store` go on when nodes and connections fail, or tell why it cannot?"""
+
+from __future__ import annotations
+
+import multiprocessing
+import signal
+import socket
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
+from unittest.mock import patch
+
+from nodes import IS_LONG, SOON, Case, eventually
+
+from thrifty_p2p import Conflict, Refused, Store, Unavailable
+from thrifty_p2p.connection import Stream
+from thrifty_p2p.gen.diststore.Store import Client
+
+
+class FailureTest(Case):
+    def test_forked_workers_and_threads_lose_no_write_while_a_node_is_killed(self) -> None:
+        nodes = self.three()
+        store = Store(Store(nodes[0]).owner("count"), text=True)
+        store["count"] = "0"
+        fork = multiprocessing.get_context("fork")
+        written, counted, is_over = fork.RawArray("i", 12), fork.RawArray("i", 12), fork.RawValue("b")
+
+        def work(worker: int) -> None:
+            while not is_over.value:
+                key = f"key {worker} {written[worker]}"
+                store[key] = f"of {key}"
+                assert store[key] == f"of {key}", key
+                entry = store.read("count")
+                with suppress(Conflict, Refused):
+                    store.put("count", str(int(entry.value or "") + 1), if_version=entry.version)
+                    counted[worker] += 1
+                written[worker] += 1
+
+        def all_go_on() -> None:
+            before = list(written)
+            eventually("all go on", lambda: all(new > old + 10 for new, old in zip(written, before)))
+
+        processes = [fork.Process(target=work, args=(worker,), daemon=True) for worker in range(4)]
+        for process in processes:
+            process.start()
+        with ThreadPoolExecutor(8) as pool:
+            threads = pool.map(work, range(4, 12))
+            try:
+                all_go_on()
+                self.kill(store.owner("count"))
+                all_go_on()
+            finally:
+                is_over.value = True
+                list(threads)
+        for process in processes:
+            process.join(SOON)
+            self.assertEqual(process.exitcode, 0)
+        keys = [f"key {worker} {number}" for worker in range(12) for number in range(written[worker])]
+        self.assertEqual(dict(store.items("key ")), {key: f"of {key}" for key in keys})
+        self.assertEqual(int(store["count"]), sum(counted))
+        self.assertFalse(store.status().is_safe)
+
+    def test_a_write_whose_reply_is_lost_takes_effect_once(self) -> None:
+        store, receive, replies = Store(self.node("--bootstrap")), Client.recv_write_many, count()
+
+        def lose_the_first(client: Client) -> object:
+            reply = receive(client)
+            if next(replies) == 0:
+                raise ConnectionResetError
+            return reply
+
+        with patch.object(Client, "recv_write_many", lose_the_first):
+            version = store.put("a", "1", if_version=0)
+        self.assertEqual(store.read("a").version, version)
+        self.assertGreater(next(replies), 1)
+
+    def test_the_reply_to_an_interrupted_call_is_not_taken_for_the_next_one(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        store.put_many({"a": "apple", "b": "banana"})
+        with patch.object(Stream, "read", side_effect=KeyboardInterrupt):
+            self.assertRaises(KeyboardInterrupt, store.get, "a")
+        self.assertEqual(store["b"], b"banana")
+
+    def test_a_port_where_nothing_listens_is_named_at_once_and_called_again_later(self) -> None:
+        node = self.node("--bootstrap", at="127.0.39.1:0")  # no other test takes ports of this address
+        store = Store(node)
+        store["a"] = "apple"
+        self.kill(node)
+        with patch("thrifty_p2p.peers.pause", side_effect=AssertionError("it waits")):
+            self.assertRaisesRegex(Unavailable, f"^nothing listens at {node}$", Store, node)
+        self.assertRaisesRegex(Unavailable, f"^nothing listens at {node}$", store.get, "a")
+        self.node("--bootstrap", at=node)
+        self.assertIsNone(store.get("a"))
+
+    def test_a_peer_that_restarts_into_another_network_is_not_followed(self) -> None:
+        first = self.node("--bootstrap", at="127.0.39.2:0")
+        second, store = self.node("-h", first), Store(first)
+        eventually("both are known", lambda: len(store.members()) == 2)
+        self.kill(first)
+        eventually("it is gone", lambda: first not in Store(second).members())
+        self.node("--bootstrap", at=first)
+        store.close()
+        self.assertEqual(list(store.members()), [second])
+
+    def test_a_silent_peer_is_given_up(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            peer = f"127.0.0.1:{silent.getsockname()[1]}"
+            self.assertRaisesRegex(Unavailable, f"{peer} does not answer", Store, peer, timeout=0.2)
+
+    @unittest.skipUnless(IS_LONG, "a long test")
+    def test_a_write_goes_on_when_its_primary_hangs(self) -> None:
+        store = Store(self.three()[0])
+        store["a"] = "apple"
+        self.nodes[store.owner("a")].send_signal(signal.SIGSTOP)
+        store["a"] = "apricot"
+        self.assertEqual(store["a"], b"apricot")
+
+    def test_events_go_on_at_a_node_that_has_joined_meanwhile(self) -> None:
+        first = self.node("--bootstrap")
+        store = Store(first)
+        events = store.events()
+        second = self.node("-h", first)
+        self.assertIn(("joined", second), ((event.kind, event.location) for event in events))
+        self.kill(first)
+        self.assertIn(second, next(event.text for event in events if event.kind == "gap"))

@@ -1,0 +1,113 @@
+"""Does `Store` do what the guide says, while all nodes are up?"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import re
+import ssl
+import sys
+import time
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from nodes import SOON, Case, eventually, examples_of_the_guide
+
+from thrifty_p2p import Conflict, Entry, Refused, Store, Tls, Unavailable
+from thrifty_p2p.address import given_peers
+
+
+class StoreTest(Case):
+    def test_the_examples_of_the_guide_print_their_comments(self) -> None:
+        peer = self.three()[0]
+        for example in examples_of_the_guide()[:2]:
+            process, output = self.spawn(sys.executable, "-c", example, peer=peer)
+            process.wait(SOON)
+            self.assertEqual(output.read_text().splitlines(), re.findall(r"print.*# (.*)", example))
+
+    def test_any_bytes_come_back_and_an_empty_value_is_one(self) -> None:
+        node = self.node("--bootstrap")
+        store, text = Store(node), Store(node, text=True)
+        store[""] = ""
+        store[Path(os.fsdecode(b"\xff"))] = "é"
+        self.assertEqual(list(store.items()), [(b"", b""), (b"\xff", b"\xc3\xa9")])
+        self.assertEqual([text[key] for key in text], ["", "é"])
+        self.assertIn("", store)
+        del store[""]
+        self.assertEqual((store.get(""), store.get("", 7), "" in store), (None, 7, False))
+        self.assertRaises(KeyError, store.__getitem__, "")
+        self.assertRaises(KeyError, store.__delitem__, "")
+
+    def test_values_of_the_largest_size_come_in_several_replies(self) -> None:
+        store, value = Store(self.node("--bootstrap")), bytes(range(256)) * 65536
+        store.put_many({"a": value, "b": value})
+        self.assertTrue(store.get_many(["a", "none", "b"]) == [value, None, value])
+
+    def test_more_keys_than_fit_into_a_call_are_written_listed_and_deleted(self) -> None:
+        store, keys = Store(self.three()[0]), [b"k%04d" % number for number in range(4200)]
+        store.put_many([(keys[0], b"replaced"), (b"other", b""), *zip(keys, keys)])
+        self.assertEqual(store.get_many(keys), keys)
+        whole_page = store.page
+        with patch.object(
+            store, "page", side_effect=lambda *where: whole_page(where[0], where[1], 2000)
+        ) as page:
+            self.assertEqual((list(store.keys("k")), page.call_count), (keys, 3))
+        self.assertEqual(store.delete_many([*keys[:50], b"none"]), 50)
+        self.assertEqual(store.count("k00"), 50)
+
+    def test_a_write_depends_on_a_version_and_a_value_expires(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        version = store.put("a", "1", if_version=0, ttl=timedelta(hours=1))
+        self.assertAlmostEqual(store.read("a").expires_at or 0, time.time() + 3600, delta=SOON)
+        with self.assertRaises(Conflict) as raised:
+            store.put("a", "2", if_version=0)
+        self.assertEqual(pickle.loads(pickle.dumps(raised.exception)).version, version)
+        self.assertRaises(Conflict, store.delete, "a", if_version=version + 1)
+        store.put("a", "3", if_version=version, ttl=0.0001)
+        eventually("it has expired", lambda: store.read("a") == Entry(None, 0, None))
+        self.assertRaisesRegex(Conflict, "has no value", store.put, "a", "4", if_version=version)
+
+    def test_what_is_wrong_is_named_and_writes_nothing(self) -> None:
+        store: Any = Store(self.node("--bootstrap", "--max-value", "10"))
+        self.assertRaisesRegex(TypeError, "a key is str or bytes, not int: 7", store.get, 7)
+        self.assertRaisesRegex(TypeError, "a value is str or bytes, not NoneType", store.put, "a", None)
+        self.assertRaisesRegex(TypeError, "not one key", store.delete_many, "abc")
+        self.assertRaisesRegex(TypeError, "ttl", store.put, "a", "", ttl="10m")
+        self.assertRaisesRegex(TypeError, "if_version", store.put, "a", "", if_version="1")
+        self.assertRaisesRegex(ValueError, "ttl", store.put, "a", "", ttl=0)
+        self.assertRaisesRegex(ValueError, "65531", store.put, "k" * 65532, "")
+        self.assertRaisesRegex(Refused, "11 bytes", store.put, "a", "v" * 11)
+        self.assertEqual(list(store), [])
+
+    def test_a_peer_without_a_port_is_at_9900(self) -> None:
+        names = ["a:9900", "b:1", "::1:9900", "::1:9900", "::1:2"]
+        self.assertEqual(given_peers(["a, b:1", "::1", "[::1]", "[::1]:2"]), names)
+        for wrong in ["a:", ":1", "a:0", "a:65536", "http://a:1", "a,,b"]:
+            self.assertRaisesRegex(ValueError, "is no peer", given_peers, [wrong])
+
+    def test_a_store_is_found_among_the_nodes_of_this_host(self) -> None:
+        names = [self.node("--bootstrap", program=program) for program in ("location", "storeserver")]
+        ports = [int(name.split(":")[1]) for name in names]
+        with patch("thrifty_p2p.peers.PROBED", ports), patch("thrifty_p2p.peers.PROBE_TIMEOUT", SOON):
+            self.assertEqual(Store().owner("a"), names[1])
+        self.assertRaisesRegex(Unavailable, "is a locator.Locator, not a diststore.Store", Store, names[0])
+
+    def test_a_certificate_needs_the_authority_and_not_the_address(self) -> None:
+        def files(name: str) -> list[str]:
+            return [
+                f"{os.environ['CERTIFICATES']}/{file}" for file in (f"{name}.pem", f"{name}.key", "ca.pem")
+            ]
+
+        cert, key, ca = files("node")
+        node = self.node(
+            "--bootstrap", "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, at="127.0.0.2:0"
+        )
+        store = Store(node, tls=Tls(*files("client")))
+        store["b"] = "banana"
+        self.assertEqual(pickle.loads(pickle.dumps(store))["b"], b"banana")
+        self.assertRaisesRegex(Unavailable, "if it has TLS", Store, node)
+        cert, key, _ = files("client")
+        for distrusting in Tls(cert, key, ca=cert), ssl.create_default_context(cafile=ca):
+            self.assertRaisesRegex(Unavailable, "no trust", Store, node, tls=distrusting)
