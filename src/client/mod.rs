@@ -1,17 +1,20 @@
-//! Clients of a store. [`StoreClient`] calls one node; [`RingClient`](ring::RingClient) calls
-//! the primary of each key.
+//! Clients of a store. [`RingClient`] is the one to take: it has every operation, and calls the primary
+//! of each key. [`StoreClient`] calls one node, which may be a legacy node.
 
 pub(crate) mod open_write;
 pub mod ring;
 mod router;
 pub(crate) mod topology;
+mod values;
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use log::debug;
 
-use self::ring::check_size;
+pub use self::ring::RingClient;
+use self::values::check_size;
+pub use self::values::{Conditional, Versioned};
 use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient, Write};
 use crate::error::Error;
 use crate::location::Location;
@@ -36,26 +39,6 @@ const LEGACY_PUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between two reads of a value that was put to a legacy node.
 const LEGACY_PUT_PAUSE: Duration = Duration::from_millis(10);
-
-/// What a key has.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Versioned {
-    /// The value, if there is one.
-    pub value: Option<Vec<u8>>,
-    /// Names this value among all that the key ever has. 0 without a value, and at a legacy node.
-    pub version: i64,
-    /// When the value expires, if it does, in milliseconds since 1970.
-    pub expires_at: Option<i64>,
-}
-
-/// The result of a conditional write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Conditional {
-    /// It was made and has this version.
-    Written(i64),
-    /// Nothing was written: the key has this version. 0: it has no value.
-    Differs(i64),
-}
 
 /// A client that calls one node of a store. The node forwards each call to the primary of its
 /// key. If it cannot be reached, the client calls the next node of its list from then on.
@@ -110,20 +93,19 @@ impl StoreClient {
     /// # Errors
     /// As for [`get`](StoreClient::get).
     pub fn read(&self, key: &[u8]) -> Result<Versioned, Error> {
-        let of = |value: Option<Vec<u8>>, version, expires_at| Versioned {
-            version: value.as_ref().map_or(0, |_| version),
-            value,
-            expires_at,
-        };
         self.or_legacy(
             || {
                 let read = |client: &mut Client| client.fetch(key.to_vec());
                 let read = self.at_any(|node| self.pool.call(node, read))?;
-                Ok(of(read.value, read.version.unwrap_or(0), read.expires_at))
+                Ok(read.into())
             },
             || {
                 let value = self.call(|client| client.get(key.to_vec()))?;
-                Ok(of((!value.is_empty()).then_some(value), 0, None))
+                Ok(Versioned {
+                    value: (!value.is_empty()).then_some(value),
+                    version: 0,
+                    expires_at: None,
+                })
             },
         )
     }
@@ -320,14 +302,5 @@ impl StoreClient {
             }
         }
         legacy()
-    }
-}
-
-impl From<WriteOutcome> for Conditional {
-    fn from(outcome: WriteOutcome) -> Conditional {
-        match outcome.is_unmet {
-            true => Conditional::Differs(outcome.version),
-            false => Conditional::Written(outcome.version),
-        }
     }
 }

@@ -1,15 +1,17 @@
 //! `OpenWrite`: one of several writes of a client that has no result yet, and what is told of those that
 //! get none.
 
+use std::collections::BTreeMap;
+
 use crate::error::{Error, message};
-use crate::store::key_writes::WriteRequest;
+use crate::store::key_writes::{Condition, WriteRequest};
 use crate::store::placement::NodeId;
-use crate::store::recent_writes::WriteId;
+use crate::store::recent_writes::{WriteId, WriteOutcome};
 use crate::store::types::{CLIENT_TIMEOUT, NOT_IN_TIME};
 use crate::sys::Instant;
 
-use super::ring::Mutation;
 use super::topology::Target;
+use super::values::Mutation;
 
 /// Why not all of several writes were made.
 pub(crate) enum Unwritten {
@@ -36,13 +38,52 @@ impl Late {
 }
 
 /// Was a write refused because its owners did not reply to the node that was called in time?
-pub(super) fn is_late(error: &Error) -> bool {
+fn is_late(error: &Error) -> bool {
     matches!(error, Error::Remote(_, why) if message(why).contains(NOT_IN_TIME))
 }
 
 /// The results of several writes, none for those that got none in time; until when these may take effect;
 /// and why they got none.
-pub(super) type WriteResults = (Vec<Option<Result<bool, Error>>>, Instant, Option<Error>);
+pub(super) type WriteResults = (
+    Vec<Option<Result<WriteOutcome, Error>>>,
+    Instant,
+    Option<Error>,
+);
+
+/// Whether each key had a value, if all were written. `sent` has the index of each key's write.
+pub(super) fn existed(
+    sent: BTreeMap<&[u8], usize>,
+    (results, until, mut failure): WriteResults,
+) -> Result<BTreeMap<&[u8], bool>, Unwritten> {
+    let (mut has_value, mut refused, mut indexes) = (BTreeMap::new(), None, Vec::new());
+    for ((key, at), result) in sent.into_iter().zip(results) {
+        match result {
+            Some(Err(e)) if is_late(&e) => {
+                indexes.push(at);
+                failure = failure.or(Some(e));
+            }
+            Some(Ok(outcome)) => drop(has_value.insert(key, outcome.existed)),
+            Some(Err(e)) if refused.as_ref().is_none_or(|(first, _)| at < *first) => {
+                refused = Some((at, e));
+            }
+            Some(Err(_)) => (),
+            None => indexes.push(at),
+        }
+    }
+    indexes.sort_unstable();
+    match (refused, failure) {
+        (Some((at, reason)), _) => {
+            let first = indexes.first().map_or(at, |late| at.min(*late));
+            Err(Unwritten::Refused(first, reason))
+        }
+        (None, Some(reason)) => Err(Unwritten::Late(Late {
+            indexes,
+            until,
+            reason,
+        })),
+        (None, None) => Ok(has_value),
+    }
+}
 
 /// A write without a result.
 pub(super) struct OpenWrite {
@@ -52,7 +93,11 @@ pub(super) struct OpenWrite {
 }
 
 impl OpenWrite {
-    pub fn new((key, value): &Mutation<'_>, id: WriteId) -> OpenWrite {
+    pub fn new(
+        (key, value): &Mutation<'_>,
+        id: WriteId,
+        condition: Option<Condition>,
+    ) -> OpenWrite {
         let now = Instant::now();
         let request = WriteRequest {
             key: key.bytes.to_vec(),
@@ -61,7 +106,7 @@ impl OpenWrite {
             is_retry: false,
             started: now,
             deadline: now,
-            condition: None,
+            condition,
         };
         let tried_at = None;
         OpenWrite { request, tried_at }

@@ -11,20 +11,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::open_write::{Late, OpenWrite, Unwritten, WriteResults, is_late};
+use super::open_write::{Late, OpenWrite, Unwritten, WriteResults, existed};
 use super::router::Router;
 use super::topology::{Access, Target};
+pub use super::values::Mutation;
+use super::values::{Conditional, Versioned, check_size};
 use crate::diststore::{KeyPage, KeyRange, ReadResult, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
-use crate::store::key_writes::{WriteReply, WriteRequest};
-use crate::store::limits::StoreLimits;
+use crate::store::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::list::list;
 use crate::store::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
 use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::recent_writes::WriteIds;
+use crate::store::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::types::{Client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::{from_request, refused};
@@ -44,9 +45,6 @@ pub struct RingClient {
     writes: WriteForwarder,
     ids: WriteIds,
 }
-
-/// What to write: a key with its value, or without a value to delete it.
-pub type Mutation<'a> = (Key<'a>, Option<Value>);
 
 impl RingClient {
     /// A client of the network of `peer`, without TLS. Fetches the members.
@@ -78,16 +76,23 @@ impl RingClient {
     /// # Errors
     /// A node refuses, or none can be reached; the key is larger than the maximum.
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.read(key)?.value)
+    }
+
+    /// The value of `key` with its version, on which a write can depend.
+    ///
+    /// # Errors
+    /// As for [`get`](RingClient::get).
+    pub fn read(&self, key: &[u8]) -> Result<Versioned, Error> {
         check_size(key, None)?;
         if let Some(primary) = self.router.primary(Key::new(key), Access::Read) {
             let item = (primary.location, key.to_vec());
             let result = self.reads.call(vec![item]).pop().flatten();
             if let Some(result) = result {
-                return Ok(result.value);
+                return Ok(result.into());
             }
         }
-        let mut values = self.get_many(&[key])?;
-        Ok(values.pop().flatten())
+        Ok(self.read_many(&[key])?.swap_remove(0))
     }
 
     /// Writes `value` for `key`. Returns when all owners have it.
@@ -96,7 +101,7 @@ impl RingClient {
     /// A node refuses, or none can be reached: the write may have taken effect. The key or the
     /// value is larger than the maximum.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.write(key, Some(value.into())).map(|_| ())
+        self.write(key, Some(value.into()), None).map(drop)
     }
 
     /// [`put`](RingClient::put) of a value that is deleted after `ttl`.
@@ -105,7 +110,39 @@ impl RingClient {
     /// As for [`put`](RingClient::put); there are legacy nodes.
     pub fn put_expiring(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<(), Error> {
         let value = Value::from(value).expiring(ttl, unix_millis());
-        self.write(key, Some(value)).map(|_| ())
+        self.write(key, Some(value), None).map(drop)
+    }
+
+    /// Writes `value` for `key` if that has this version; 0: if it has no value. An attempt after a
+    /// broken connection finds what became of the first one.
+    ///
+    /// # Errors
+    /// As for [`put`](RingClient::put); there are legacy nodes.
+    pub fn put_if(&self, key: &[u8], value: &[u8], version: i64) -> Result<Conditional, Error> {
+        Ok(self.write(key, Some(value.into()), Some(version))?.into())
+    }
+
+    /// [`put_if`](RingClient::put_if) of a value that is deleted after `ttl`, such as a lock.
+    ///
+    /// # Errors
+    /// As for [`put_if`](RingClient::put_if).
+    pub fn put_expiring_if(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        ttl: Duration,
+        version: i64,
+    ) -> Result<Conditional, Error> {
+        let value = Value::from(value).expiring(ttl, unix_millis());
+        Ok(self.write(key, Some(value), Some(version))?.into())
+    }
+
+    /// Deletes `key` if it has this version.
+    ///
+    /// # Errors
+    /// As for [`put_if`](RingClient::put_if).
+    pub fn delete_if(&self, key: &[u8], version: i64) -> Result<Conditional, Error> {
+        Ok(self.write(key, None, Some(version))?.into())
     }
 
     /// Deletes `key`. Returns whether it had a value.
@@ -113,12 +150,21 @@ impl RingClient {
     /// # Errors
     /// As for [`put`](RingClient::put).
     pub fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        self.write(key, None)
+        Ok(self.write(key, None, None)?.existed)
     }
 
-    /// Writes one key. Returns whether it had a value.
-    fn write(&self, key: &[u8], value: Option<Value>) -> Result<bool, Error> {
-        Ok(self.write_many(&[(Key::new(key), value)])? == [true])
+    fn write(
+        &self,
+        key: &[u8],
+        value: Option<Value>,
+        if_version: Option<i64>,
+    ) -> Result<WriteOutcome, Error> {
+        check_size(key, value.as_deref())?;
+        let condition = if_version.map(Condition::Version);
+        let (mut results, _, failure) =
+            self.write_until_done(&[(Key::new(key), value)], condition)?;
+        let late = || Err(failure.unwrap_or_else(|| self.router.no_primary()));
+        results.pop().flatten().unwrap_or_else(late)
     }
 
     /// The values of several keys, in their order.
@@ -129,6 +175,11 @@ impl RingClient {
         &self,
         keys: &[impl AsRef<[u8]> + Sync],
     ) -> Result<Vec<Option<Vec<u8>>>, Error> {
+        let found = self.read_many(keys)?.into_iter();
+        Ok(found.map(|found| found.value).collect())
+    }
+
+    fn read_many(&self, keys: &[impl AsRef<[u8]> + Sync]) -> Result<Vec<Versioned>, Error> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
         keys.iter()
             .try_for_each(|key| check_size(key.bytes, None))?;
@@ -147,8 +198,7 @@ impl RingClient {
                     Ok(results.into_iter().map(Some).collect())
                 })?;
         failure.map_or(Ok(()), Err)?;
-        let results = results.into_iter().flatten();
-        Ok(results.map(|result| result.value).collect())
+        Ok(results.into_iter().flatten().map(Into::into).collect())
     }
 
     /// Writes several keys. Each write takes effect on its own. If a key is given more than
@@ -174,37 +224,8 @@ impl RingClient {
         let indexes = writes.iter().enumerate();
         let last: BTreeMap<&[u8], usize> = indexes.map(|(at, (key, _))| (key.bytes, at)).collect();
         let sent: Vec<Mutation<'_>> = last.values().map(|at| writes[*at].clone()).collect();
-        let (results, until, mut failure) = self.write_until_done(&sent).map_err(first)?;
-        let (mut has_value, mut refused, mut indexes) = (BTreeMap::new(), None, Vec::new());
-        for ((key, at), result) in last.into_iter().zip(results) {
-            match result {
-                Some(Err(e)) if is_late(&e) => {
-                    indexes.push(at);
-                    failure = failure.or(Some(e));
-                }
-                Some(Ok(existed)) => drop(has_value.insert(key, existed)),
-                Some(Err(e)) if refused.as_ref().is_none_or(|(first, _)| at < *first) => {
-                    refused = Some((at, e));
-                }
-                Some(Err(_)) => (),
-                None => indexes.push(at),
-            }
-        }
-        indexes.sort_unstable();
-        match (refused, failure) {
-            (Some((at, reason)), _) => {
-                let first = indexes.first().map_or(at, |late| at.min(*late));
-                return Err(Unwritten::Refused(first, reason));
-            }
-            (None, Some(reason)) => {
-                return Err(Unwritten::Late(Late {
-                    indexes,
-                    until,
-                    reason,
-                }));
-            }
-            (None, None) => (),
-        }
+        let results = self.write_until_done(&sent, None).map_err(first)?;
+        let mut has_value = existed(last, results)?;
         let before = writes
             .iter()
             .map(|(key, value)| has_value.insert(key.bytes, value.is_some()));
@@ -212,11 +233,15 @@ impl RingClient {
     }
 
     /// Brings writes to their primaries until each is done or refused.
-    fn write_until_done(&self, writes: &[Mutation<'_>]) -> Result<WriteResults, Error> {
+    fn write_until_done(
+        &self,
+        writes: &[Mutation<'_>],
+        condition: Option<Condition>,
+    ) -> Result<WriteResults, Error> {
         let keys: Vec<Key<'_>> = writes.iter().map(|(key, _)| *key).collect();
         let size = |index: usize| size_of(&writes[index]);
         let open = writes.iter().zip(self.ids.several());
-        let open = open.map(|(write, id)| OpenWrite::new(write, id));
+        let open = open.map(|(write, id)| OpenWrite::new(write, id, condition));
         let open = Mutex::new(open.collect::<Vec<_>>());
         let (results, failure) =
             self.router
@@ -238,7 +263,7 @@ impl RingClient {
         &self,
         target: Target<'_>,
         requests: Vec<WriteRequest>,
-    ) -> Result<Vec<Option<Result<bool, Error>>>, Error> {
+    ) -> Result<Vec<Option<Result<WriteOutcome, Error>>>, Error> {
         let replies = match target {
             Target::Primary(primary) => {
                 let writes = requests.into_iter().map(|request| ForwardedWrite {
@@ -264,7 +289,7 @@ impl RingClient {
             }
         };
         let result = |reply| match reply {
-            Some(WriteReply::Done(outcome)) => Some(Ok(outcome.existed)),
+            Some(WriteReply::Done(outcome)) => Some(Ok(outcome)),
             Some(WriteReply::Refused(why)) => {
                 Some(Err(Error::Remote(target.location().clone(), refused(why))))
             }
@@ -324,14 +349,6 @@ impl Network for RingClient {
     ) -> Result<T, Error> {
         self.router.primaries.call(member, body)
     }
-}
-
-/// Checks the sizes before a call: a node closes the connection of a message that is too large,
-/// which looks as if the node had failed.
-pub(super) fn check_size(key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-    let value_size = value.map_or(0, <[u8]>::len);
-    let checked = StoreLimits::default().check(key.len(), value_size, 0, 0);
-    checked.map_err(Error::Usage)
 }
 
 fn size_of((key, value): &Mutation<'_>) -> usize {

@@ -193,7 +193,7 @@ impl Router {
     }
 
     /// The error when every node that was called is not the primary.
-    fn no_primary(&self) -> Error {
+    pub fn no_primary(&self) -> Error {
         let node = self.topology().nodes()[0].clone();
         let reason = format!("no node accepted the call as primary for {CLIENT_TIMEOUT:?}");
         Error::Remote(node, reason.into())

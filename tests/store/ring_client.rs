@@ -8,8 +8,8 @@ use crate::common::checker::Workload;
 use crate::common::network::free_port;
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, eventually};
-use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::client::{Conditional, StoreClient};
 use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
@@ -215,4 +215,26 @@ fn a_refused_write_does_not_fail_others_in_its_batch() {
         let expected = (number % 4 != 0).then_some(key.clone());
         assert_eq!(other.get(&key).unwrap(), expected);
     }
+}
+
+#[test]
+fn a_lock_of_the_ring_client_outlasts_its_primary_and_expires() {
+    let mut stores = Stores::start(3, &[]);
+    let client = client_of(&stores, 0);
+    let taken = client
+        .put_expiring_if(b"lock", b"me", SOON * 100, 0)
+        .unwrap();
+    let held = client.read(b"lock").unwrap();
+    assert_eq!(taken, Conditional::Written(held.version));
+    assert!(held.expires_at.is_some());
+    stores.kill(stores.index_of(&client.primary(b"lock").unwrap()));
+    let differs = Conditional::Differs(held.version);
+    assert_eq!(client.put_if(b"lock", b"you", 0).unwrap(), differs);
+    assert_eq!(client.delete_if(b"lock", 1).unwrap(), differs);
+    client.delete_if(b"lock", held.version).unwrap();
+    let taken = client.put_expiring_if(b"lock", b"you", SOON / 100, 0);
+    assert!(matches!(taken, Ok(Conditional::Written(_))), "{taken:?}");
+    eventually("it has expired", SOON, || {
+        client.read(b"lock").unwrap().version == 0
+    });
 }
