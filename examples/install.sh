@@ -27,7 +27,7 @@ fi
 share=$prefix/share
 bash=$share/bash-completion/completions fish=$share/fish/vendor_completions.d zsh=$share/zsh/site-functions
 mkdir -p "$prefix/bin" "$share/man/man1" "$bash" "$fish" "$zsh"
-for program in location storeserver storeput storeget storedel storeprimer storetest \
+for program in location locatekeys storeserver storeput storeget storedel storeprimer storetest \
     locationstatus storestatus storeload storedump storelist storebench; do
     file=$PROGRAMS/$program
     install -m 755 "$file" "$prefix/bin/$program"

@@ -3,6 +3,7 @@
 //! | to | read |
 //! |---|---|
 //! | start nodes, lose one, break a store on purpose | [`start`] |
+//! | spread files or jobs over machines | [`work`] |
 //! | know what each program does, and its exit statuses | [`programs`] |
 //! | connect nodes on several hosts | [`joining`] |
 //! | install, run as a service or in a container, stop, restart | [`operations`] |
@@ -39,5 +40,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations tls status monitoring backup import durability clients services
     consistency failures zones limits performance testing original design
-    python
+    python work
 }

@@ -87,6 +87,18 @@ impl Node {
         self.shared.endpoint.location()
     }
 
+    /// Is this node the owner of `key` now? While members come and go, nodes may differ for a moment.
+    pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
+        self.ring().owner(key.as_ref()) == Some(self.location())
+    }
+
+    /// Those of `keys` that this node owns now, all by the same ring.
+    pub fn share_of<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<K> {
+        let ring = self.ring();
+        let is_own = |key: &K| ring.owner(key.as_ref()) == Some(self.location());
+        keys.into_iter().filter(is_own).collect()
+    }
+
     /// The records of all members, those that are gone included, sorted by location.
     pub fn members(&self) -> Vec<Member> {
         self.read(|membership| membership.members().cloned().collect())

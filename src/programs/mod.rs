@@ -1,5 +1,6 @@
 //! The programs. Those of `src/bin` only call them, so that all of them are compiled once.
 
+pub mod locatekeys;
 pub mod location;
 pub mod locationstatus;
 pub mod storedel;

@@ -56,6 +56,7 @@ pub fn eventually(what: &str, timeout: Duration, mut condition: impl FnMut() -> 
 /// The path of one of the crate's programs.
 pub fn program(name: &str) -> &'static str {
     match name {
+        "locatekeys" => env!("CARGO_BIN_EXE_locatekeys"),
         "location" => env!("CARGO_BIN_EXE_location"),
         "locationstatus" => env!("CARGO_BIN_EXE_locationstatus"),
         "storeserver" => env!("CARGO_BIN_EXE_storeserver"),

@@ -11,6 +11,7 @@ mod events;
 mod http;
 mod joining;
 mod local_methods;
+mod locatekeys;
 mod locationstatus;
 mod ten_nodes;
 mod tls;

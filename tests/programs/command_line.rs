@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::common::{NodeProcess, ended, program, run, run_with_input};
 use thrifty_p2p::hash_ring::point;
 
-const PROGRAMS: [&str; 13] = [
+const PROGRAMS: [&str; 14] = [
     "location",
     "storeserver",
     "storeput",
@@ -26,6 +26,7 @@ const PROGRAMS: [&str; 13] = [
     "storedump",
     "storelist",
     "storebench",
+    "locatekeys",
 ];
 
 /// The stdout of a program that has ended with this status.

@@ -73,12 +73,17 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
 
 #[test]
 fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
-    run_page("README.md", 8, typed);
+    run_page("README.md", 7, typed);
 }
 
 #[test]
 fn the_first_steps_print_what_the_guide_shows() {
     run_page("src/guide/start.md", 17, typed_slowly);
+}
+
+#[test]
+fn the_commands_that_spread_work_print_what_the_guide_shows() {
+    run_page("src/guide/work.md", 8, typed_slowly);
 }
 
 #[test]

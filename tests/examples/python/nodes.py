@@ -14,6 +14,7 @@ from pathlib import Path
 from thrifty_p2p import Store
 
 ROOT = Path(__file__).resolve().parents[3]
+GUIDE = "src/guide/python.md"
 SOON = 60.0  # seconds, for what normally takes a moment
 IS_LONG = bool(os.environ.get("LONG_TESTS"))
 
@@ -25,8 +26,8 @@ def eventually(what: str, condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-def examples_of_the_guide() -> list[str]:
-    return re.findall(r"```python\n(.*?)```", (ROOT / "src/guide/python.md").read_text(), re.DOTALL)
+def examples_of(page: str) -> list[str]:
+    return re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
 
 
 class Case(unittest.TestCase):

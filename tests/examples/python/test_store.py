@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from nodes import SOON, Case, eventually, examples_of_the_guide
+from nodes import GUIDE, SOON, Case, eventually, examples_of
 
 from thrifty_p2p import Conflict, Entry, Refused, Store, Tls, Unavailable
 from thrifty_p2p.address import given_peers
@@ -22,7 +22,7 @@ from thrifty_p2p.address import given_peers
 class StoreTest(Case):
     def test_the_examples_of_the_guide_print_their_comments(self) -> None:
         peer = self.three()[0]
-        for example in examples_of_the_guide()[:2]:
+        for example in examples_of("README.md") + examples_of(GUIDE)[:2]:
             process, output = self.spawn(sys.executable, "-c", example, peer=peer)
             process.wait(SOON)
             self.assertEqual(output.read_text().splitlines(), re.findall(r"print.*# (.*)", example))

@@ -9,7 +9,7 @@ from pathlib import Path
 from subprocess import Popen
 from unittest.mock import patch
 
-from nodes import IS_LONG, ROOT, SOON, Case, eventually, examples_of_the_guide
+from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually, examples_of
 
 from thrifty_p2p import Network, Node, Ring, Store, Unavailable
 from thrifty_p2p.share import Share, follow
@@ -56,7 +56,7 @@ class WorkTest(Case):
         for file in files:
             file.touch()
         with Node.start(bootstrap=True, port=0, advertise="127.0.39.3") as node:
-            example, peers = examples_of_the_guide()[2], '"192.0.2.10", "192.0.2.11", "192.0.2.12"'
+            example, peers = examples_of(GUIDE)[2], '"192.0.2.10", "192.0.2.11", "192.0.2.12"'
             self.assertIn(peers, example)
             example = example.replace(peers, 'port=0, advertise="127.0.39.3"').replace(
                 "/data", str(self.folder)

@@ -1,0 +1,113 @@
+//! `Listing`: prints the keys of a share, and those that enter and leave it.
+
+use std::io::{self, Write};
+use std::mem;
+
+use serde_json::{json, to_vec};
+
+use super::share::Share;
+use crate::error::Error;
+use crate::hash_ring::point;
+use crate::location::Location;
+
+/// The most memory for keys that are followed, in bytes.
+const MAX_KEPT: usize = 1 << 30;
+
+/// What a kept key takes beside its bytes.
+const OVERHEAD: usize = 48;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Format {
+    /// Each key ends with this byte.
+    Text(u8),
+    Json,
+}
+
+pub struct Listing<W> {
+    share: Share,
+    format: Format,
+    follows: bool,
+    /// If it follows, all keys with their points.
+    kept: Vec<(u32, Vec<u8>)>,
+    kept_bytes: usize,
+    output: W,
+}
+
+impl<W: Write> Listing<W> {
+    pub fn new(share: Share, format: Format, follows: bool, output: W) -> Listing<W> {
+        Listing {
+            share,
+            format,
+            follows,
+            kept: Vec::new(),
+            kept_bytes: 0,
+            output,
+        }
+    }
+
+    /// Prints a key if it is in the share.
+    pub fn add(&mut self, key: Vec<u8>) -> Result<(), Error> {
+        if self.format == Format::Text(b'\n') && key.contains(&b'\n') {
+            return Err(Error::Usage(
+                "a key has a newline: give --null or --json".into(),
+            ));
+        }
+        let point = point(&key);
+        if self.share.has(point) {
+            self.print(point, &key, "gained").map_err(Error::Output)?;
+        }
+        if self.follows {
+            self.kept_bytes += key.len() + OVERHEAD;
+            if self.kept_bytes > MAX_KEPT {
+                return Err(Error::Usage("--follow keeps at most 1 GiB of keys".into()));
+            }
+            self.kept.push((point, key));
+        }
+        Ok(())
+    }
+
+    /// Prints the difference to a new share.
+    pub fn change(&mut self, share: Share) -> Result<(), Error> {
+        let (before, kept) = (
+            mem::replace(&mut self.share, share),
+            mem::take(&mut self.kept),
+        );
+        for (point, key) in &kept {
+            let change = match (before.has(*point), self.share.has(*point)) {
+                (false, true) => "gained",
+                (true, false) if self.format == Format::Json => "lost",
+                _ => continue,
+            };
+            self.print(*point, key, change).map_err(Error::Output)?;
+        }
+        self.kept = kept;
+        Ok(())
+    }
+
+    pub fn flush(&mut self) -> Result<(), Error> {
+        self.output.flush().map_err(Error::Output)
+    }
+
+    /// Writes the line in one piece, so that a full buffer ends with a whole key.
+    fn print(&mut self, point: u32, key: &[u8], change: &str) -> io::Result<()> {
+        let owners = || Vec::from_iter(self.share.owners(point).map(Location::name));
+        let line = match self.format {
+            Format::Text(end) if self.share.is_whole() => {
+                [owners().join(",").as_bytes(), b"\t", key, &[end]].concat()
+            }
+            Format::Text(end) => [key, &[end]].concat(),
+            Format::Json => {
+                let hex = |_| String::from_iter(key.iter().map(|byte| format!("{byte:02x}")));
+                let mut line = to_vec(&json!({
+                    "key": String::from_utf8_lossy(key),
+                    "key_hex": str::from_utf8(key).err().map(hex),
+                    "owners": owners(),
+                    "change": self.follows.then_some(change),
+                }))?;
+                line.push(b'\n');
+                line
+            }
+        };
+        self.output.write_all(&line)
+    }
+}
