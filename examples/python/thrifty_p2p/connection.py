@@ -47,7 +47,7 @@ class CallFailed(Exception):
         if isinstance(cause, socket.timeout):
             return CallFailed(f"{node} does not answer in time")
         if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError):
-            return CallFailed(f"no trust between {node} and this program, or it has no TLS: {cause}", True)
+            return CallFailed(f"no trust between {node} and this program: {cause}", True)
         if isinstance(cause, TProtocolException):
             hint = "if it has TLS, give tls=Tls(cert, key, ca) or set THRIFTY_TLS_CERT, _KEY and _CA"
             return CallFailed(f"{node} does not answer in Thrift: {hint}", True)
@@ -93,7 +93,10 @@ class Connection:
         plain = socket.create_connection((host, port), min(timeout, CONNECT_TIMEOUT))
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         plain.settimeout(timeout)
-        self._socket = tls.wrap_socket(plain, server_hostname=host) if tls else plain
+        try:
+            self._socket = tls.wrap_socket(plain, server_hostname=host) if tls else plain
+        except (ssl.SSLEOFError, ConnectionError) as e:
+            raise ssl.SSLError(ssl.SSL_ERROR_EOF, "it ends the handshake, as a node without TLS does") from e
         transport = TBufferedTransport(Stream(self._socket), BUFFER)
         protocol = TBinaryProtocolAccelerated(transport, strictRead=True, string_length_limit=MAX_VALUE)
         self.name = name

@@ -108,6 +108,9 @@ class StoreTest(Case):
         store["b"] = "banana"
         self.assertEqual(pickle.loads(pickle.dumps(store))["b"], b"banana")
         self.assertRaisesRegex(Unavailable, "if it has TLS", Store, node)
+        self.assertRaisesRegex(
+            Unavailable, "without TLS", Store, self.node("--bootstrap"), tls=Tls(cert, key, ca)
+        )
         cert, key, _ = files("client")
         for distrusting in Tls(cert, key, ca=cert), ssl.create_default_context(cafile=ca):
             self.assertRaisesRegex(Unavailable, "no trust", Store, node, tls=distrusting)
