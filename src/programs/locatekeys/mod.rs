@@ -83,10 +83,7 @@ fn locate(options: Options) -> Result<(), Error> {
         (false, true) => Format::Text(0),
         (false, false) => Format::Text(b'\n'),
     };
-    let (dialer, nodes) = options.client.location_nodes()?;
-    let mut watcher = Watcher::new(dialer, nodes);
-    let share = first_share(&options, &mut watcher)?;
-    cli::keeps_waiting("");
+    let (mut watcher, share) = wait_for_share(&options)?;
     if options.follow {
         cli::end_with_success();
     }
@@ -125,27 +122,36 @@ fn locate(options: Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// The share when there are enough nodes.
-fn first_share(options: &Options, watcher: &mut Watcher) -> Result<Share, Error> {
+/// With `--min-nodes` the nodes may be just starting, the peer too.
+fn wait_for_share(options: &Options) -> Result<(Watcher, Share), Error> {
     let mut told = String::new();
     loop {
-        watcher.look()?;
-        let share = options.selection.share(watcher.members())?;
-        let lack = options.selection.lack(&share, watcher.members());
-        let waiting = match (options.min_nodes, lack) {
-            (Some(least), _) if share.nodes() < least => {
-                format!("{} of {least} nodes", share.nodes())
+        let lack = match first_share(options) {
+            Err(e @ (Error::NoPeer(_) | Error::Refused(..))) if options.min_nodes.is_some() => {
+                e.to_string()
             }
-            (Some(_), Some(lack)) => lack,
-            (None, Some(lack)) => return Err(Error::NoPeer(lack)),
-            (_, None) => return Ok(share),
+            found => return found.inspect(|_| cli::keeps_waiting("")),
         };
-        if waiting != told {
-            warn!("waiting: {waiting}");
-            cli::keeps_waiting(&waiting);
-            told = waiting;
+        if lack != told {
+            warn!("waiting: {lack}");
+            cli::keeps_waiting(&lack);
+            told = lack;
         }
         thread::sleep(LOOK_PAUSE);
+    }
+}
+
+/// [`Error::NoPeer`] if the nodes that the options ask for are not there.
+fn first_share(options: &Options) -> Result<(Watcher, Share), Error> {
+    let (dialer, nodes) = options.client.location_nodes()?;
+    let mut watcher = Watcher::new(dialer, nodes);
+    watcher.look()?;
+    let share = options.selection.share(watcher.members())?;
+    let least = options.min_nodes.filter(|least| share.nodes() < *least);
+    let too_few = least.map(|least| format!("{} of {least} nodes", share.nodes()));
+    match too_few.or(options.selection.lack(&share, watcher.members())) {
+        Some(lack) => Err(Error::NoPeer(lack)),
+        None => Ok((watcher, share)),
     }
 }
 
