@@ -18,6 +18,7 @@
 //! | put a Thrift service of your own on the network | [`services`] |
 //! | know what reads and writes promise; conditions, expiry | [`consistency`] |
 //! | know what happens when nodes die, hang or are split | [`failures`] |
+//! | know what a wrong clock or a suspend does | [`clocks`] |
 //! | spread copies over racks or buildings | [`zones`] |
 //! | look up a limit | [`limits`] |
 //! | compare and measure its speed | [`performance`] |
@@ -39,6 +40,6 @@ macro_rules! pages {
 
 pages! {
     all start programs joining operations tls status monitoring backup import durability clients services
-    consistency failures zones limits performance testing original design
+    consistency failures clocks zones limits performance testing original design
     python work
 }

@@ -19,7 +19,7 @@ exception Refused {
 struct ReadResult {
     1: optional binary value,
     2: i64 version,
-    /** When the value expires, if it does: in milliseconds since 1970, by the clock of its primary. */
+    /** When the value expires, if it does: in milliseconds since 1970, by the clocks of most nodes. */
     3: optional i64 expires_at,
 }
 
@@ -350,7 +350,7 @@ struct ListedKey {
     3: required i64 version,
     /** The value, if it was asked for. */
     4: optional binary value,
-    /** When the value expires, if it does, in milliseconds since 1970 by the clock of its primary. */
+    /** When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes. */
     5: optional i64 expires_at,
 }
 

@@ -107,6 +107,30 @@ struct Events {
     3: bool is_gap,
 }
 
+/** Where a node has its time from. A node takes the time of a peer with a later source. */
+enum TimeSource {
+    /** The wall clock of its host: it has not joined yet. */
+    HOST = 0,
+    /** What nodes have saved, and their wall clocks: the network is starting again. */
+    DISK = 1,
+    /** The running network. */
+    NETWORK = 2,
+}
+
+/** The clocks of a node, in milliseconds since 1970. */
+struct NetworkTime {
+    /** As in `Gossip`. */
+    1: string network,
+    2: TimeSource source,
+    /** The time of incarnations and versions. It began as the first node's date, and ignores steps
+     * of wall clocks. */
+    3: i64 time,
+    /** With the source DISK: a time that some node has seen pass. */
+    4: i64 earliest,
+    /** The wall clock of its host. */
+    5: i64 date,
+}
+
 service Base {
     void ping(),
     string service_type(),
@@ -146,4 +170,6 @@ service Locator extends Base {
      * there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
      */
     Events events(1: i64 after, 2: i32 timeout_ms),
+    /** The callee's clocks. Nodes of earlier releases do not know the method. */
+    NetworkTime network_time(),
 }

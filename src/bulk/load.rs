@@ -114,6 +114,7 @@ pub(crate) fn store(
     writes: &mut Writes<'_>,
     progress: &Progress,
 ) -> Result<(), Stopped> {
+    writes.clock_error = client.clock_error();
     let (mut batch, mut limit, mut end) = (Vec::new(), FIRST_LINES, None);
     loop {
         let mut size = size_of(&batch);
@@ -157,6 +158,8 @@ pub(crate) struct Writes<'a> {
     /// Otherwise a bad line is an error.
     pub skips_bad: bool,
     deletes_expired: bool,
+    /// How far this host's clock is ahead, in milliseconds.
+    clock_error: i64,
     expired: u64,
     /// The bad lines so far, and the messages of the first ones.
     pub bad: u64,
@@ -170,6 +173,7 @@ impl<'a> Writes<'a> {
             skips_bad: false,
             deletes_expired,
             expired: 0,
+            clock_error: 0,
             bad: 0,
             listed: Vec::new(),
         }
@@ -185,6 +189,7 @@ impl<'a> Writes<'a> {
                     value,
                     expires_at,
                 }) => {
+                    let expires_at = expires_at.map(|date| date.saturating_add(self.clock_error));
                     let is_live = expires_at.is_none_or(|time| time > unix_millis());
                     if is_live || self.deletes_expired {
                         let value = is_live.then(|| Value::from(value).until(expires_at));

@@ -25,7 +25,7 @@ use crate::store::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::placement::NodeId;
 use crate::store::primary_clocks::PrimaryClocks;
 use crate::store::recent_writes::{WriteIds, WriteOutcome};
-use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
+use crate::store::types::{CLIENT_TIMEOUT, Client, expiry_of, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::{from_request, refused};
 use crate::store::write_forwarder::ANY_GENERATION;
@@ -201,6 +201,7 @@ impl StoreClient {
             _ => CLIENT_TIMEOUT,
         };
         let request = WriteRequest {
+            expires: expiry_of(value.as_ref()),
             key: key.to_vec(),
             value,
             id: self.ids.next(),

@@ -7,7 +7,7 @@ use crate::error::{Error, message};
 use crate::store::key_writes::{Condition, WriteRequest};
 use crate::store::placement::NodeId;
 use crate::store::recent_writes::{WriteId, WriteOutcome};
-use crate::store::types::{CLIENT_TIMEOUT, NOT_IN_TIME};
+use crate::store::types::{CLIENT_TIMEOUT, NOT_IN_TIME, expiry_of};
 use crate::sys::Instant;
 
 use super::topology::Target;
@@ -100,6 +100,7 @@ impl OpenWrite {
     ) -> OpenWrite {
         let now = Instant::now();
         let request = WriteRequest {
+            expires: expiry_of(value.as_ref()),
             key: key.bytes.to_vec(),
             value: value.clone(),
             id,

@@ -153,6 +153,11 @@ impl RingClient {
         Ok(self.write(key, None, None)?.existed)
     }
 
+    /// See [`Router::clock_error`].
+    pub(crate) fn clock_error(&self) -> i64 {
+        self.router.clock_error()
+    }
+
     fn write(
         &self,
         key: &[u8],

@@ -14,13 +14,14 @@ use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE, Target, Topology};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
+use crate::locator::TLocatorSyncClient;
 use crate::parallel::parallel_map;
 use crate::retry::jittered;
 use crate::rpc::batcher::{Batcher, Item};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, NodeId};
-use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
+use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
 use crate::sys::{Instant, Mutex, MutexGuard, thread};
 
 /// For a node that forwards calls: longer than it retries before it refuses.
@@ -239,6 +240,25 @@ impl Router {
             None => debug!("no node replied with the topology"),
         }
         self.known().topology.clone()
+    }
+
+    /// How many milliseconds this host's clock is ahead of the median of itself and up to four nodes; of
+    /// two in the middle, of the earlier one. 0 if that is less than a second. Blocks for one call.
+    pub fn clock_error(&self) -> i64 {
+        let ask = |node: &Location| {
+            let before = unix_millis();
+            let told = self.primaries.call(node, |node| node.network_time());
+            let date = told.ok()?.date?;
+            Some(date.max(before).min(unix_millis()).saturating_sub(date))
+        };
+        let nodes: Vec<Location> = self.topology().nodes().iter().take(4).cloned().collect();
+        let replies = parallel_map(&nodes, PARALLEL, ask);
+        let mut all: Vec<i64> = replies.into_iter().flatten().chain([0]).collect();
+        all.sort_unstable();
+        match all[all.len() / 2] {
+            -999..=999 => 0,
+            ahead => ahead,
+        }
     }
 
     fn ask(&self, node: &Location) -> Result<Topology, Error> {

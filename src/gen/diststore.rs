@@ -177,7 +177,7 @@ impl Display for Refused {
 pub struct ReadResult {
   pub value: Option<Vec<u8>>,
   pub version: Option<i64>,
-  /// When the value expires, if it does: in milliseconds since 1970, by the clock of its primary.
+  /// When the value expires, if it does: in milliseconds since 1970, by the clocks of most nodes.
   pub expires_at: Option<i64>,
 }
 
@@ -3369,7 +3369,7 @@ pub struct ListedKey {
   pub version: i64,
   /// The value, if it was asked for.
   pub value: Option<Vec<u8>>,
-  /// When the value expires, if it does, in milliseconds since 1970 by the clock of its primary.
+  /// When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes.
   pub expires_at: Option<i64>,
 }
 
@@ -4712,6 +4712,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_events(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_events(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_ping(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TBaseProcessFunctions::process_ping(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -6092,6 +6095,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "events" => {
         self.process_events(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "network_time" => {
+        self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
       },
       "ping" => {
         self.process_ping(message_ident.sequence_number, i_prot, o_prot)

@@ -165,6 +165,64 @@ impl From<&EventKind> for i32 {
   }
 }
 
+/// Where a node has its time from. A node takes the time of a peer with a later source.
+#[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TimeSource(pub i32);
+
+impl TimeSource {
+  /// The wall clock of its host: it has not joined yet.
+  pub const HOST: TimeSource = TimeSource(0);
+  /// What nodes have saved, and their wall clocks: the network is starting again.
+  pub const DISK: TimeSource = TimeSource(1);
+  /// The running network.
+  pub const NETWORK: TimeSource = TimeSource(2);
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::HOST,
+    Self::DISK,
+    Self::NETWORK,
+  ];
+}
+
+impl TSerializable for TimeSource {
+  #[allow(clippy::trivially_copy_pass_by_ref)]
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    o_prot.write_i32(self.0)
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<TimeSource> {
+    let enum_value = i_prot.read_i32()?;
+    Ok(TimeSource::from(enum_value))
+  }
+}
+
+impl From<i32> for TimeSource {
+  fn from(i: i32) -> Self {
+    match i {
+      0 => TimeSource::HOST,
+      1 => TimeSource::DISK,
+      2 => TimeSource::NETWORK,
+      _ => TimeSource(i)
+    }
+  }
+}
+
+impl From<&i32> for TimeSource {
+  fn from(i: &i32) -> Self {
+    TimeSource::from(*i)
+  }
+}
+
+impl From<TimeSource> for i32 {
+  fn from(e: TimeSource) -> i32 {
+    e.0
+  }
+}
+
+impl From<&TimeSource> for i32 {
+  fn from(e: &TimeSource) -> i32 {
+    e.0
+  }
+}
+
 //
 // Location
 //
@@ -852,6 +910,133 @@ impl Default for Events {
       events: Some(Vec::new()),
       last: Some(0),
       is_gap: Some(false),
+    }
+  }
+}
+
+//
+// NetworkTime
+//
+
+/// The clocks of a node, in milliseconds since 1970.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct NetworkTime {
+  /// As in `Gossip`.
+  pub network: Option<String>,
+  pub source: Option<TimeSource>,
+  /// The time of incarnations and versions. It began as the first node's date, and ignores steps
+  /// of wall clocks.
+  pub time: Option<i64>,
+  /// With the source DISK: a time that some node has seen pass.
+  pub earliest: Option<i64>,
+  /// The wall clock of its host.
+  pub date: Option<i64>,
+}
+
+impl NetworkTime {
+  pub fn new<F1, F2, F3, F4, F5>(network: F1, source: F2, time: F3, earliest: F4, date: F5) -> NetworkTime where F1: Into<Option<String>>, F2: Into<Option<TimeSource>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<i64>> {
+    NetworkTime {
+      network: network.into(),
+      source: source.into(),
+      time: time.into(),
+      earliest: earliest.into(),
+      date: date.into(),
+    }
+  }
+}
+
+impl TSerializable for NetworkTime {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<NetworkTime> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = Some("".to_owned());
+    let mut f_2: Option<TimeSource> = None;
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<i64> = Some(0);
+    let mut f_5: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = TimeSource::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = NetworkTime {
+      network: f_1,
+      source: f_2,
+      time: f_3,
+      earliest: f_4,
+      date: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("NetworkTime");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 1))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.source {
+      o_prot.write_field_begin(&TFieldIdentifier::new("source", TType::I32, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.time {
+      o_prot.write_field_begin(&TFieldIdentifier::new("time", TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.earliest {
+      o_prot.write_field_begin(&TFieldIdentifier::new("earliest", TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.date {
+      o_prot.write_field_begin(&TFieldIdentifier::new("date", TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for NetworkTime {
+  fn default() -> Self {
+    NetworkTime{
+      network: Some("".to_owned()),
+      source: None,
+      time: Some(0),
+      earliest: Some(0),
+      date: Some(0),
     }
   }
 }
@@ -1624,6 +1809,8 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   /// The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
   /// there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
   fn events(&mut self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
+  /// The callee's clocks. Nodes of earlier releases do not know the method.
+  fn network_time(&mut self) -> thrift::Result<NetworkTime>;
 }
 
 pub trait TLocatorSyncClientMarker {}
@@ -1909,6 +2096,33 @@ impl <C: TThriftClient + TLocatorSyncClientMarker + TBaseSyncClientMarker> TLoca
       result.ok_or()
     }
   }
+  fn network_time(&mut self) -> thrift::Result<NetworkTime> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("network_time", TMessageType::Call, self.sequence_number());
+        let call_args = LocatorNetworkTimeArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("network_time", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = LocatorNetworkTimeResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -1938,6 +2152,8 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   /// The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
   /// there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
   fn handle_events(&self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
+  /// The callee's clocks. Nodes of earlier releases do not know the method.
+  fn handle_network_time(&self) -> thrift::Result<NetworkTime>;
 }
 
 pub struct LocatorSyncProcessor<H: LocatorSyncHandler> {
@@ -1982,6 +2198,9 @@ impl <H: LocatorSyncHandler> LocatorSyncProcessor<H> {
   }
   fn process_events(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TLocatorProcessFunctions::process_events(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_ping(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TBaseProcessFunctions::process_ping(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -2371,6 +2590,43 @@ impl TLocatorProcessFunctions {
       },
     }
   }
+  pub fn process_network_time<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = LocatorNetworkTimeArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_network_time() {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("network_time", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = LocatorNetworkTimeResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("network_time", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("network_time", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: LocatorSyncHandler> TProcessor for LocatorSyncProcessor<H> {
@@ -2409,6 +2665,9 @@ impl <H: LocatorSyncHandler> TProcessor for LocatorSyncProcessor<H> {
       },
       "events" => {
         self.process_events(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "network_time" => {
+        self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
       },
       "ping" => {
         self.process_ping(message_ident.sequence_number, i_prot, o_prot)
@@ -3500,6 +3759,105 @@ impl LocatorEventsResult {
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new("LocatorEventsResult");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorNetworkTimeArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorNetworkTimeArgs {
+}
+
+impl LocatorNetworkTimeArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorNetworkTimeArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorNetworkTimeArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("network_time_args");
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorNetworkTimeResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorNetworkTimeResult {
+  result_value: Option<NetworkTime>,
+}
+
+impl LocatorNetworkTimeResult {
+  fn ok_or(self) -> thrift::Result<NetworkTime> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for LocatorNetworkTime"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorNetworkTimeResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<NetworkTime> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = NetworkTime::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorNetworkTimeResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("LocatorNetworkTimeResult");
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
       o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;

@@ -100,6 +100,10 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
         events.ok_or_else(|| "too many callers wait for events".into())
     }
 
+    fn handle_network_time(&self) -> thrift::Result<locator::NetworkTime> {
+        Ok(self.node().tell_time())
+    }
+
     fn handle_members(&self) -> thrift::Result<locator::Gossip> {
         Ok(self.node().full_state())
     }

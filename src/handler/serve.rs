@@ -70,15 +70,14 @@ where
                 handler.joined(bootstrapped);
                 info!("Starting the server at {}...", node.location());
                 node.endpoint().shutdown().wait();
-                handler.cleanup();
-                Ok(())
+                node.failure().map(|()| handler.cleanup())
             }
             Err(_) if node.endpoint().shutdown().is_requested() => {
                 info!("ended before it had joined a network");
                 if node.has_started() {
                     node.leave();
                 }
-                Ok(())
+                node.failure()
             }
             Err(e) => Err(e),
         };

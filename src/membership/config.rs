@@ -105,8 +105,8 @@ pub const MAX_ATTEMPTS: u32 = 5;
 /// Locations that wait for a probe outside the schedule. 64.
 pub const MAX_QUEUED_PROBES: usize = 64;
 
-/// How far an incarnation may be ahead of this node's clock. 24 h: a clock that is wrong by
-/// more must be corrected before its node can take part.
+/// How far an incarnation may be ahead of this node's time. 24 h: nodes of earlier releases go by
+/// their wall clocks.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
 /// The shortest interval between two events about rejected gossip of one sender. 1 min.

@@ -21,7 +21,7 @@ use crate::location::Location;
 pub struct Now {
     /// Time since any fixed start; never goes back. Measures all intervals.
     pub monotonic: Duration,
-    /// Milliseconds since 1970, used for incarnations only. May be set forward and back.
+    /// The network's time in milliseconds, used for incarnations only. May be set forward and back.
     pub unix_millis: i64,
 }
 

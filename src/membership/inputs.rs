@@ -207,6 +207,11 @@ impl Membership {
         }
         self.degrade_health();
         self.push_event(&self.me.clone(), EventKind::ProcessPaused(length));
+        if length > self.config.down_retention / 2 && !self.is_alone() {
+            // The others may have forgotten that they declared this node down.
+            let own = self.own_record();
+            self.refute(own.clone(), own.incarnation, true);
+        }
         // Other nodes may suspect this one by now: exchange with them soon.
         self.become_hot();
     }

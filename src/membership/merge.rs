@@ -217,7 +217,7 @@ impl Membership {
     /// Writes ALIVE, or LEFT if this node leaves, with an incarnation above `refuted`. If this node
     /// `was_removed` from the rings of others, it gets a new generation: it has missed what they
     /// did since.
-    fn refute(&mut self, own: Member, refuted: i64, was_removed: bool) {
+    pub(super) fn refute(&mut self, own: Member, refuted: i64, was_removed: bool) {
         let incarnation = self.now.unix_millis.max(refuted + 1);
         let generation = if was_removed {
             incarnation
@@ -230,6 +230,35 @@ impl Membership {
             ..own
         });
         self.push_event(&self.me.clone(), EventKind::Refuted(incarnation));
+    }
+
+    /// The driver has set the time. Drops the records that are too far ahead of it. This node gets a
+    /// new generation if its own is among them, or if it `is_starting`: a generation tells when a
+    /// process became a member.
+    pub(crate) fn on_time_set(&mut self, now: Now, is_starting: bool) {
+        self.now.unix_millis = now.unix_millis;
+        let (own, limit) = (self.own_record(), self.max_incarnation(1));
+        let others = self
+            .table
+            .iter()
+            .filter(|member| member.location != self.me);
+        let ahead: Vec<Member> = others
+            .filter(|member| member.incarnation > limit)
+            .cloned()
+            .collect();
+        for member in ahead {
+            self.forget(&member.location);
+        }
+        if is_starting || own.incarnation > limit {
+            // Members that have a larger record send it, and it is refuted.
+            self.table.forget(&own.location);
+            self.apply(Member {
+                incarnation: now.unix_millis,
+                generation: now.unix_millis,
+                ..own
+            });
+            self.push_event(&self.me.clone(), EventKind::Restarted);
+        }
     }
 
     /// Records that a message of `sender` arrived: its process runs.

@@ -81,8 +81,8 @@
 //! - 5,000 live members, 4,000 tombstones, 10,000 records in one gossip, 16 calls in flight.
 //!   Live members over the limit are rejected, with one event per minute and sender; the
 //!   oldest tombstones are dropped.
-//! - Clocks may differ, and may be set back, by hours. A node whose clock is a day behind
-//!   rejects the records of the others, with an event.
+//! - The times of nodes may differ, and may be set back, by hours. A node whose time is a day behind
+//!   rejects the records of the others, with an event. So the driver passes the network's time.
 //! - 4 KiB of tags at a member. All records must fit a message: some 4,000 with so many tags.
 //! - There is no authentication here: records of any node that can connect are merged.
 //! - A group of nodes cannot find the others if every node that it ever knew is gone for good.

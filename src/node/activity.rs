@@ -8,6 +8,7 @@ use thrift::protocol::{TBinaryOutputProtocol, TSerializable};
 use super::Node;
 use super::history::History;
 use crate::locator::{Event, Gossip};
+use crate::sys::unix_time;
 
 /// Events that are shown to people.
 const SHOWN_EVENTS: usize = 50;
@@ -100,7 +101,7 @@ impl Node {
 
     /// The time by this host's clock, in milliseconds since 1970.
     pub(crate) fn unix_millis(&self) -> i64 {
-        self.shared.now().unix_millis
+        unix_time().as_millis() as i64
     }
 
     /// Has the node begun to join a network, or to start one? Before that nobody knows it.

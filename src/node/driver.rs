@@ -18,6 +18,10 @@ use crate::membership::{
 use crate::rpc::dialer::{Input, Output, Timeouts};
 use crate::sys::thread;
 
+/// After so long without contact a node compares clocks before it serves again: a machine that has
+/// slept may not know for how long.
+const LONG_SILENCE: Duration = Duration::from_secs(60);
+
 /// A client of a peer.
 pub(super) type Peer = LocatorSyncClient<Input, Output>;
 
@@ -33,7 +37,12 @@ impl Node {
         let thread = |name: &str| thread::Builder::new().name(name.into());
         let driver = thread("driver").spawn(move || driver.drive())?;
         let events = thread("events").spawn(move || events.deliver_events(on_change))?;
-        self.shared.threads.lock().extend([driver, events]);
+        let node = self.clone();
+        let timekeeper = thread("timekeeper").spawn(move || node.keep_time())?;
+        self.shared
+            .threads
+            .lock()
+            .extend([driver, events, timekeeper]);
         Ok(())
     }
 
@@ -127,17 +136,32 @@ impl Node {
             more
         });
         if has_contact {
+            if self.shared.silence_at(began) > LONG_SILENCE {
+                self.compare_clocks();
+            }
             self.shared.record_contact(began);
         }
         self.dispatch(more);
     }
 
-    /// Makes one call. None if this process lacks the resources, which says nothing about the peer.
+    /// Makes one call. None if this process lacks the resources, or the request is of a former
+    /// generation of this node. Neither says anything about the peer.
     fn perform(&self, action: &Action) -> Option<Outcome> {
         let peer = &action.peer;
         let timeout = config::CALL_TIMEOUT;
         let to_wire = |all: &[Location]| all.iter().map(Into::into).collect();
-        let outcome = self.call(timeout, peer, |client| match &action.request {
+        let mut agreed = Ok(());
+        if let Request::Exchange(gossip) = &action.request {
+            agreed = self.take_time(peer);
+            let own = gossip
+                .members
+                .iter()
+                .find(|member| member.location == gossip.sender);
+            if own.is_some_and(|own| own.generation != self.generation()) {
+                return None;
+            }
+        }
+        let request = |client: &mut Peer| match &action.request {
             Request::Exchange(gossip) => {
                 let (gossip, activity) = (locator::Gossip::from(gossip), &self.shared.activity);
                 activity.add_sent(&gossip);
@@ -159,7 +183,8 @@ impl Node {
                 client.remove(location.into(), to_wire(authorities))?;
                 Ok(Reply::Done)
             }
-        });
+        };
+        let outcome = agreed.and_then(|()| self.call(timeout, peer, request));
         if let Err(Error::Io(e)) = &outcome {
             warn!("a call to {peer} was not made: {e}");
             return None;

@@ -16,7 +16,7 @@ use crate::discover::find_peer;
 use crate::endpoint::is_own_address;
 use crate::error::Error;
 use crate::location::Location;
-use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
+use crate::locator::{TBaseSyncClient, TLocatorSyncClient, TimeSource};
 use crate::membership::{Event, Gossip, Status};
 use crate::plural::counted;
 use crate::sys::{Instant, random_bits, thread};
@@ -64,7 +64,12 @@ impl Node {
         on_change: impl Fn(&[Event]) + Send + 'static,
     ) -> Result<bool, Error> {
         let peer = self.choose_peer(service_type, peers)?;
-        peer.as_ref().map_or(Ok(()), may_join)?;
+        if let Some(peer) = &peer {
+            may_join(peer)?;
+            // If this fails, the first exchange asks again.
+            let _ = self.take_time(peer);
+            self.check_clock(peer)?;
+        }
         self.start(on_change).map_err(Error::Io)?;
         let Some(peer) = peer else {
             let is_returning = self.shared.state.lock().is_returning;
@@ -81,12 +86,17 @@ impl Node {
         info!("Joining the network...");
         self.decide(|membership, now| membership.seed(now, peer.clone()));
         self.wait_for_member(&peer)?;
+        self.check_clock(&peer)?;
         self.set_joined();
         Ok(false)
     }
 
     fn set_joined(&self) {
+        if self.clock().source == TimeSource::HOST {
+            self.establish_time();
+        }
         let mut state = self.shared.state.lock();
+        state.doubts_time = true;
         (state.joins, state.has_joined) = (None, true);
     }
 
@@ -195,7 +205,7 @@ impl Node {
     }
 
     /// What the peer knows, and through which peer it joins if it has not joined yet.
-    fn state_of(&self, peer: &Location) -> Result<Gossip, Error> {
+    pub(super) fn state_of(&self, peer: &Location) -> Result<Gossip, Error> {
         let gossip = self.call(CHECK_TIMEOUT, peer, |peer| peer.members())?;
         Gossip::try_from(gossip).map_err(Error::NoPeer)
     }

@@ -93,7 +93,7 @@ impl Node {
         let has_tags = |event: &&Event| event.is_ring_change() || kind == Kind::TAGS_CHANGED;
         self.shared.activity.history.add(locator::Event {
             sequence: None,
-            at: Some(self.shared.now().unix_millis),
+            at: Some(self.unix_millis()),
             kind: Some(kind),
             location: event.map(|event| (&event.location).into()),
             tags: event.filter(has_tags).map(|event| (*event.tags).clone()),

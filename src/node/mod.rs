@@ -8,6 +8,7 @@
 //!   core limits their number;
 //! * the **event thread**, one for each node: logs what changed, keeps it for those who follow, and
 //!   informs the handler;
+//! * the **timekeeper**, one for each node: compares its time with that of other members;
 //! * the server's **connection threads**, which deliver what other nodes send.
 //!
 //! One lock guards the core. It is held to decide and never during a call, so nodes cannot
@@ -15,6 +16,7 @@
 //! replaces.
 
 mod activity;
+mod clock;
 mod driver;
 mod events;
 mod history;
@@ -22,6 +24,7 @@ mod join;
 mod local_peers;
 mod log;
 mod shared;
+mod timekeeper;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -119,6 +122,11 @@ impl Node {
     /// The node was a member of its network before.
     pub(crate) fn set_returning(&self) {
         self.shared.state.lock().is_returning = true;
+    }
+
+    /// Takes the reason why the node has requested its own end, if it has.
+    pub(crate) fn failure(&self) -> Result<(), Error> {
+        self.shared.state.lock().failure.take().map_or(Ok(()), Err)
     }
 
     /// The processes that take part. Blocks for no call.
@@ -225,19 +233,26 @@ impl Node {
         })
     }
 
+    /// The network's time when this node last learned that others had gone on without it while it was
+    /// running. 0 if they never have.
+    pub(crate) fn cut_off_at(&self) -> i64 {
+        self.shared.state.lock().cut_off_at
+    }
+
     /// The members that do not reply to this node, but to others. Never blocks.
     pub(crate) fn cut_links(&self) -> Vec<Location> {
         self.dialer().detours().keys().cloned().collect()
     }
 
-    /// Replies to an `exchange`.
+    /// Replies to an `exchange`. Blocks for one call while this node has not the network's time.
     ///
     /// # Errors
-    /// The gossip is malformed.
+    /// The gossip is malformed, or that call fails.
     pub(crate) fn on_exchange(&self, gossip: locator::Gossip) -> thrift::Result<locator::Gossip> {
         let activity = &self.shared.activity;
         activity.add_received(&gossip);
         let gossip = Gossip::try_from(gossip)?;
+        self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
         let reply = self.decide(|membership, now| membership.on_exchange(now, gossip));
         let reply = locator::Gossip::from(&reply);
         activity.add_sent(&reply);

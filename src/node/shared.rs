@@ -1,6 +1,6 @@
 //! `Shared`: the state of one node that its threads share, and how decisions become the ring.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Acquire, Ordering::Release};
@@ -10,12 +10,14 @@ use arc_swap::ArcSwap;
 
 use super::Node;
 use super::activity::Activity;
+use super::clock::{Clock, SAMPLE};
 use super::events::PendingEvents;
 use super::local_peers::LocalPeers;
 use crate::endpoint::Endpoint;
+use crate::error::Error;
 use crate::hash_ring::HashRing;
 use crate::location::Location;
-use crate::membership::{Config, Event, Membership, Now, Tags};
+use crate::membership::{Config, Event, EventKind, Membership, Now, RejectReason, Tags};
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time};
 
 /// A node that has heard no other member for this time may have been declared down: it is
@@ -27,6 +29,9 @@ pub(super) struct Shared {
     pub endpoint: Endpoint,
     /// The zero of monotonic time.
     start: Instant,
+    /// The time and the skew of `State::clock`, for requests.
+    pub time_offset: AtomicI64,
+    pub date_skew: AtomicI64,
     /// The membership and what follows from it. Held to decide, never during a call or a log line.
     pub state: Mutex<State>,
     /// Notified when the driver may have to wake earlier, and when the view has changed.
@@ -57,6 +62,17 @@ pub(super) struct Shared {
 /// What `Shared::state` guards.
 pub(super) struct State {
     pub membership: Membership,
+    pub clock: Clock,
+    /// Clocks are to be compared soon.
+    pub doubts_time: bool,
+    /// A few senders of records that were too far ahead of this node's time.
+    pub rejected: BTreeSet<Location>,
+    /// The network's time when this process last continued after a hang.
+    pub hung_at: i64,
+    /// The same when it last learned that it was declared down, if that was not for a hang.
+    pub cut_off_at: i64,
+    /// Why the node cannot take part.
+    pub failure: Option<Error>,
     /// The peer through which the node joins, until it has joined.
     pub joins: Option<Location>,
     /// The node has joined its network, or started it.
@@ -73,6 +89,30 @@ pub(super) struct State {
     pub collected: usize,
     pub published: usize,
     pub stopped: bool,
+}
+
+impl State {
+    /// Keeps what an event means for the timekeeper, and for telling a split from a hang.
+    fn note(&mut self, event: &Event, time: i64) {
+        match event.kind {
+            // In a larger network one more member does not move the median.
+            EventKind::Added | EventKind::Restarted => {
+                self.doubts_time |= self.membership.size() <= SAMPLE + 1
+            }
+            EventKind::GossipRejected(RejectReason::ClockSkew) if self.rejected.len() < SAMPLE => {
+                self.rejected.insert(event.location.clone());
+                self.doubts_time = true;
+            }
+            EventKind::ProcessPaused(length) if length >= ISOLATED_AFTER => self.hung_at = time,
+            EventKind::Refuted(incarnation)
+                if incarnation == self.membership.generation()
+                    && time - self.hung_at > ISOLATED_AFTER.as_millis() as i64 =>
+            {
+                self.cut_off_at = time
+            }
+            _ => (),
+        }
+    }
 }
 
 /// What requests read of the membership, without its lock.
@@ -94,7 +134,8 @@ impl Shared {
     pub fn new(endpoint: Endpoint, network: &str, tags: Tags) -> Shared {
         let network: Arc<str> = network.into();
         let start = Instant::now();
-        let now = now_since(start);
+        let clock = Clock::new(unix_time().as_millis() as i64);
+        let now = now_since(start, clock.time);
         let location = endpoint.location().clone();
         let seed = random_bits() as u64;
         let view = View {
@@ -115,9 +156,17 @@ impl Shared {
         Shared {
             endpoint,
             start,
+            time_offset: AtomicI64::new(clock.time),
+            date_skew: AtomicI64::new(clock.skew()),
             generation: AtomicI64::new(membership.generation()),
             state: Mutex::new(State {
                 membership,
+                clock,
+                doubts_time: false,
+                rejected: BTreeSet::new(),
+                hung_at: 0,
+                cut_off_at: 0,
+                failure: None,
                 joins: None,
                 has_joined: false,
                 has_started: false,
@@ -150,6 +199,8 @@ impl Shared {
         self.generation.store(membership.generation(), Release);
         let cut = membership.cut_links();
         *dialer.detours() = cut.map(|(peer, via)| (peer.clone(), via.clone())).collect();
+        let time = self.now().unix_millis;
+        events.iter().for_each(|event| state.note(event, time));
         state.collected += events.len();
         state.new_events.extend(events);
     }
@@ -214,8 +265,12 @@ impl Shared {
     }
 
     fn is_isolated_at(&self, millis: u64) -> bool {
-        let contact_at = self.contact_at.load(Acquire);
-        millis.saturating_sub(contact_at) >= ISOLATED_AFTER.as_millis() as u64
+        self.silence_at(millis) >= ISOLATED_AFTER
+    }
+
+    /// For how long no member had answered at that time.
+    pub fn silence_at(&self, millis: u64) -> Duration {
+        Duration::from_millis(millis.saturating_sub(self.contact_at.load(Acquire)))
     }
 
     /// Milliseconds since the start.
@@ -223,9 +278,9 @@ impl Shared {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// The current time by both clocks.
+    /// The current time by the monotonic clock and by the network's.
     pub fn now(&self) -> Now {
-        now_since(self.start)
+        now_since(self.start, self.time_offset.load(Acquire))
     }
 }
 
@@ -269,9 +324,10 @@ impl Node {
     }
 }
 
-fn now_since(start: Instant) -> Now {
+fn now_since(start: Instant, time_offset: i64) -> Now {
+    let monotonic = start.elapsed();
     Now {
-        monotonic: start.elapsed(),
-        unix_millis: unix_time().as_millis() as i64,
+        monotonic,
+        unix_millis: monotonic.as_millis() as i64 + time_offset,
     }
 }

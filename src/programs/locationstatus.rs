@@ -84,7 +84,13 @@ pub fn main() -> ExitCode {
             cli::print(&[owner.name().as_bytes(), b"\n"])?;
             return Ok(ExitCode::SUCCESS);
         }
-        let now = || unix_time().as_millis() as i64;
+        // Incarnations are in the network's time. An earlier release goes by the date.
+        let time_at = |node: &Location| {
+            let told = dialer.call(LocatorSyncClient::new, node, |peer| peer.network_time());
+            told.ok()
+                .and_then(|told| told.time)
+                .unwrap_or(unix_time().as_millis() as i64)
+        };
         if options.follow {
             cli::end_with_success();
             let mut follower = Follower::new(dialer, nodes);
@@ -104,7 +110,7 @@ pub fn main() -> ExitCode {
             cli::watch(nodes, |node| {
                 let status = NetworkStatus::ask_once(&dialer, node)?;
                 Ok(cli::View {
-                    text: status.table(now()),
+                    text: status.table(time_at(node)),
                     line: status.summary(),
                     calls: None,
                 })
@@ -112,7 +118,11 @@ pub fn main() -> ExitCode {
             return Ok(ExitCode::SUCCESS);
         }
         let status = NetworkStatus::ask(&dialer, &nodes[0])?;
-        cli::print_status(options.json, &status.json(), &status.table(now()))?;
+        cli::print_status(
+            options.json,
+            &status.json(),
+            &status.table(time_at(&nodes[0])),
+        )?;
         Ok(ExitCode::from(u8::from(!status.is_agreed())))
     })
 }

@@ -75,7 +75,12 @@ impl Store {
         let reply = reply.and_then(|reply| {
             let status = RebalanceStatus::try_from(reply.status.unwrap_or_default())?;
             let history = reply.history.map(PlacementHistory::try_from);
-            Ok((status, history.transpose()?))
+            let heard_at = self.node.time();
+            let heard = |history| PlacementHistory {
+                heard_at,
+                ..history
+            };
+            Ok((status, history.transpose()?.map(heard)))
         });
         match reply {
             Ok((status, history)) => self.on_status_reply(peer, asked_at, status, history),

@@ -1,7 +1,7 @@
 //! Expiry: how values go whose time has come.
 //!
-//! A value carries the time at which it expires, wherever it is copied. That time alone does not
-//! take it away: clocks differ, and a value must not be gone at one primary and back at the next.
+//! A value carries the network's time of its expiry, wherever it is copied. That time alone does not
+//! take it away: clocks drift, and a value must not be gone at one primary and back at the next.
 //! It is gone when it was deleted, by a write that the primary makes only if the time has come by
 //! its own clock. Who reads an expired value has it deleted first, and reads again. A thread does
 //! the same for values that nobody reads.
@@ -18,13 +18,31 @@ use super::placement::Key;
 use super::rebalance::ReadRoute;
 use super::store::Store;
 use super::table::{Cursor, Row, SCAN_LIMIT, STRIPES};
-use super::types::{Refusal, unix_millis};
+use super::types::Refusal;
+use super::versions::{Entry, Value};
 use crate::sys::Instant;
 
 /// The pause between two parts of the walk, each of which takes some milliseconds.
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Store {
+    /// The value of a request as its primary writes it: with the network's time of its expiry.
+    pub(super) fn value_of(&self, request: &WriteRequest) -> Option<Value> {
+        let time = request
+            .ttl()
+            .map(|ttl| self.node.time().saturating_add(ttl));
+        Some(request.value.clone()?.until(time))
+    }
+
+    /// An entry as a client gets it: with the date of its expiry.
+    pub(super) fn dated(&self, mut entry: Entry) -> Entry {
+        let date = entry.expires_at().map(|time| self.node.date_of(time));
+        if date != entry.expires_at() {
+            entry.value = entry.value.map(|value| value.until(date));
+        }
+        entry
+    }
+
     /// The expirer's thread, until the store stops.
     pub(super) fn expire_loop(&self) {
         let mut cursor = Cursor::default();
@@ -45,7 +63,7 @@ impl Store {
         if !self.table.has_expiring() {
             return Ok(None);
         }
-        let (now, mut scanned, mut expired) = (unix_millis(), 0, Vec::new());
+        let (now, mut scanned, mut expired) = (self.node.time(), 0, Vec::new());
         let visit = |row: &Row<'_>| {
             scanned += 1;
             if row.expires_at().is_some_and(|time| time <= now) {

@@ -135,6 +135,11 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn joined(&self, bootstrapped: bool) {
+        if self.routing().me().generation != self.node.generation() {
+            // The node has taken another time since the store was made.
+            self.node.wait_until_published(Duration::from_secs(10));
+            self.update_rebalance();
+        }
         if bootstrapped && self.saved_placement().is_none() {
             self.bootstrap();
         }

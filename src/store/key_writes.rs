@@ -91,9 +91,21 @@ pub struct WriteRequest {
     pub deadline: Instant,
     /// Nothing is written unless it is met.
     pub condition: Option<Condition>,
+    /// When the value expires. The primary gives the value that time, as the network counts it.
+    pub expires: Option<Instant>,
 }
 
 impl WriteRequest {
+    /// The milliseconds until the value expires, if it does: at least 1.
+    pub fn ttl(&self) -> Option<i64> {
+        let left = self.expires?.saturating_duration_since(Instant::now());
+        Some(
+            i64::try_from(left.as_micros().div_ceil(1_000))
+                .unwrap_or(i64::MAX)
+                .max(1),
+        )
+    }
+
     /// Does its result depend on what the key has? A deletion tells whether there was a value.
     pub fn depends_on_value(&self) -> bool {
         self.value.is_none() || self.condition.is_some()
@@ -101,9 +113,8 @@ impl WriteRequest {
 
     /// Why it is refused beside nodes of the original, if it is.
     pub fn refusal_if_mixed(&self) -> Option<&'static str> {
-        let expires_at = self.value.as_ref().and_then(Value::expires_at);
         match self.condition {
-            _ if expires_at.is_some() => Some(NO_EXPIRY),
+            _ if self.expires.is_some() => Some(NO_EXPIRY),
             // An expired value is deleted there too.
             Some(Condition::Version(0)) if self.value.is_none() => None,
             Some(Condition::Version(_)) => Some(NO_VERSIONS),

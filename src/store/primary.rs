@@ -19,7 +19,6 @@ use super::rebalance::WriteTicket;
 use super::recent_writes::{Recall, WriteOutcome};
 use super::replicator::{ReplicaResult, ReplicaWrite};
 use super::store::Store;
-use super::types::unix_millis;
 use super::versions::{Entry, written_at};
 use super::write_locks::WriteGuard;
 use crate::sys::Instant;
@@ -76,7 +75,7 @@ impl Store {
             replies: vec![WriteReply::Unfinished; requests.len()],
             // Versions have the time at which this node was known to be the primary: a node that is
             // stopped here and declared down must not return with larger versions.
-            now: unix_millis(),
+            now: self.node.time(),
             used: self.table.bytes(),
         };
         let unknown = self.without_known(locked, &mut batch);
@@ -231,7 +230,7 @@ impl Store {
         let chosen = || locked.indexes.iter().map(|index| requests[*index]);
         let read = before.as_ref().map_or(0, |entry| entry.version);
         let own = || self.table.version(locked.key).unwrap_or_default();
-        let writes = chosen().map(|request| (request.id, request.value.clone()));
+        let writes = chosen().map(|request| (request.id, self.value_of(request)));
         let mut writes = KeyWrites::new(locked.key, ticket, (before, own()), writes, batch.now);
         // A write with a condition is alone.
         let condition = chosen().find_map(|request| request.condition);
@@ -356,7 +355,7 @@ impl Store {
         let mut results = self.replicator.send(&copies).into_iter();
         let mut all_reached = self.disk.wait(durable);
         let mut behind: Vec<NodeId> = Vec::new();
-        let now = unix_millis();
+        let now = self.node.time();
         for (at, owner, version) in targets {
             let writes = &mut open[at].writes;
             let sent = writes.writes().len();
@@ -475,7 +474,7 @@ impl Store {
             && let Some(peer) = self.legacy_owner(key)
         {
             // It has what was undone. A copy of what it has was not put there.
-            let (written, now) = (written_at(writes.version()), unix_millis());
+            let (written, now) = (written_at(writes.version()), self.node.time());
             self.doubts.lock().add(&peer, written, now);
         }
         if execution.replay_of.is_some() {

@@ -9,7 +9,7 @@ use super::placement::{Key, NodeId};
 use super::read_forwarder::{ReadReply, ReadRequest};
 use super::rebalance::ReadRoute;
 use super::store::Store;
-use super::types::{Refusal, unix_millis};
+use super::types::Refusal;
 use super::versions::Entry;
 use crate::diststore::TStoreSyncClient;
 use crate::sys::{Instant, thread};
@@ -94,7 +94,7 @@ impl Store {
             match reply {
                 Some(ReadReply::Held(held)) if store.may_answer(held.as_ref()) => {
                     log_found(&key, held.as_ref());
-                    return on_done(Ok(held));
+                    return on_done(Ok(held.map(|entry| store.dated(entry))));
                 }
                 Some(ReadReply::Unreachable { is_refused }) => {
                     store.note_silence(&owner, is_refused)
@@ -112,7 +112,7 @@ impl Store {
     fn may_answer(&self, held: Option<&Entry>) -> bool {
         held.map_or_else(
             || self.check_missing().is_ok(),
-            |entry| !entry.has_expired(unix_millis()),
+            |entry| !entry.has_expired(self.node.time()),
         )
     }
 
@@ -139,7 +139,7 @@ impl Store {
         // What the clock of its primary lets live stays, and is not asked for twice.
         let mut asked = BTreeSet::new();
         loop {
-            let now = unix_millis();
+            let now = self.node.time();
             let mut expired = Vec::new();
             for (key, entry) in keys.iter().zip(&held) {
                 let entry = entry.as_ref().filter(|entry| entry.has_expired(now));
@@ -156,7 +156,10 @@ impl Store {
         if held.iter().any(Option::is_none) {
             self.wait_for_missing(deadline)?;
         }
-        Ok(held)
+        Ok(held
+            .into_iter()
+            .map(|held| Some(self.dated(held?)))
+            .collect())
     }
 
     /// The newest acknowledged entries of these keys, or newer ones, from their read owners and,

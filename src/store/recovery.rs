@@ -18,7 +18,6 @@ use super::placement::{Key, NodeId, Placement};
 use super::rebalance::{Absorb, DEFAULT_REPLICAS, LostKeys, Pull, Saved, Used};
 use super::store::Store;
 use super::table::{STRIPES, Table, bucket_of};
-use super::types::unix_millis;
 use super::versions::{Entry, written_at};
 use crate::error::Error;
 use crate::location::Location;
@@ -42,7 +41,8 @@ impl Store {
     pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
         let began = Instant::now();
         let path = directory.path().display();
-        let (recovered, now) = (Table::default(), unix_millis());
+        self.resume_time(&directory);
+        let (recovered, now) = (Table::default(), self.node.time());
         let on_stored = |stored: Stored<'_>| {
             let is_recent = written_at(stored.entry.version) + RECENT_MS > now;
             if let Some((id, outcome)) = stored.write.filter(|_| is_recent) {
@@ -83,6 +83,18 @@ impl Store {
         self.recovered.store(Some(Arc::new(recovered)));
         self.directory = Some(directory);
         Ok(())
+    }
+
+    /// Continues the network's time from the last one in the directory.
+    fn resume_time(&self, directory: &Directory) {
+        let lives = directory
+            .state()
+            .into_iter()
+            .flat_map(|state| &state.saved.lives);
+        let times = lives.map(|life| life.generation).chain(directory.used_at());
+        if let Some(last) = times.max() {
+            self.node.resume_time(last, directory.skew());
+        }
     }
 
     /// The last placement that this node read by before it stopped.
@@ -179,7 +191,8 @@ impl Store {
         let members = self.members_before_split.load(Relaxed);
         let is_smaller = 2 * self.node.silent_count() > members;
         if let Some(directory) = self.directory.as_ref().filter(|_| !is_smaller) {
-            directory.note_use(unix_millis());
+            directory.note_use(self.node.time());
+            directory.note_skew(self.node.host_skew());
         }
     }
 

@@ -69,7 +69,7 @@ impl Store {
             key,
             bytes: entry.value_len() as i64,
             version: entry.version,
-            expires_at: entry.expires_at(),
+            expires_at: entry.expires_at().map(|time| self.node.date_of(time)),
             value: entry
                 .value
                 .filter(|_| with_values)

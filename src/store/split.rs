@@ -18,7 +18,7 @@ use super::placement::{Key, NodeId};
 use super::rebalance::Routing;
 use super::recovery::waiting_for;
 use super::store::Store;
-use super::types::{Refusal, unix_millis};
+use super::types::Refusal;
 use super::versions::Entry;
 use crate::diststore::TStoreSyncClient;
 use crate::location::Location;
@@ -47,11 +47,12 @@ impl Store {
         let routing = self.routing();
         self.note_members(&routing);
         if self.node.silent_count() > 0 && !routing.stops_on_split() {
-            self.losses.begin(unix_millis());
+            self.losses.begin(self.node.time());
         } else if routing.is_settled() {
+            let was_split = self.losses.began_before(self.node.cut_off_at());
             let lost = self
                 .losses
-                .end(|point, writer| routing.counts_loss(point, writer));
+                .end(|point, writer| was_split && routing.counts_loss(point, writer));
             if lost > 0 {
                 let lost = counted(lost, "key");
                 warn!(

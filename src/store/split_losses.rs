@@ -7,6 +7,10 @@
 //! owners. What was written shortly before the split was noticed counts too, because the other
 //! side may not have got it.
 //!
+//! A member that hung was out of reach too, and returns with older values, but none of them was
+//! lost. In a split *both* sides go on: to write a key, a side declares its owners on the other side
+//! down. So a node counts only if it has missed others and was itself declared down while it ran.
+//!
 //! The count is a lower bound: a key is missed if its nodes restart before all is settled, or if the
 //! winning value comes to them as a write: a client's, or one that was unfinished when the split
 //! ended.
@@ -40,6 +44,11 @@ impl SplitLosses {
         let since = now - DETECTION_MS;
         // Until the network has settled, it is the same split.
         let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
+    }
+
+    /// Had the split begun at that time?
+    pub(super) fn began_before(&self, time: i64) -> bool {
+        self.since.load(Relaxed) <= time
     }
 
     /// The network has settled with all members. Counts the keys that this node is to count, by

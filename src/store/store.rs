@@ -511,6 +511,12 @@ impl Drop for RebalanceGuard<'_> {
         }
         while self.guard.changes() != self.before {
             self.before = self.guard.changes();
+            if self.guard.read_placement().is_some()
+                && self.store.routing().read_placement().is_none()
+            {
+                // Before the first write: versions and times of expiry count on it.
+                self.store.node.establish_time();
+            }
             self.store.routing.store(Arc::new(self.guard.routing()));
             // May take further steps.
             self.guard.on_published();

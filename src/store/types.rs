@@ -6,7 +6,7 @@ use crate::diststore::StoreSyncClient;
 use crate::rpc::dialer::{Input, Output, Timeouts};
 use crate::rpc::fanout::{EmptyInput, SinkOutput, SplitClient};
 use crate::store::versions::Value;
-use crate::sys::unix_time;
+use crate::sys::{Instant, unix_time};
 
 /// A client of another store.
 pub type Client = StoreSyncClient<Input, Output>;
@@ -56,7 +56,17 @@ pub(super) const QUORUM_TIMEOUTS: Timeouts = Timeouts::of_millis(400, 400);
 /// For calls that a primary answers after it has called the other owners.
 pub(crate) const PRIMARY_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 3_000);
 
-/// Milliseconds since 1970, by this host's clock.
+/// The moment at which a caller's value expires, which has a date by this host's clock.
+pub(crate) fn expiry_of(value: Option<&Value>) -> Option<Instant> {
+    in_millis(value?.expires_at()?.saturating_sub(unix_millis()))
+}
+
+/// The moment so many milliseconds from now; now, if they are negative.
+pub(super) fn in_millis(millis: i64) -> Option<Instant> {
+    Instant::now().checked_add(Duration::from_millis(millis.max(0) as u64))
+}
+
+/// Milliseconds since 1970, by this host's clock. For clients: a node goes by the network's time.
 pub(crate) fn unix_millis() -> i64 {
     unix_time().as_millis() as i64
 }

@@ -69,7 +69,8 @@ impl Value {
         Some(time.saturating_sub(unix_millis).max(1))
     }
 
-    /// When it expires, if it does, in milliseconds since 1970 by the clock of its primary.
+    /// When it expires, if it does, in milliseconds since 1970: the network's time in a node, a date
+    /// in a client.
     pub fn expires_at(&self) -> Option<i64> {
         let time = self.bytes.last_chunk().filter(|_| self.expires)?;
         Some(i64::from_be_bytes(*time))

@@ -12,7 +12,7 @@ use super::placement::{Key, NodeId, Placement};
 use super::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
 use super::recent_writes::{RecentWrite, WriteId, WriteIds, WriteOutcome};
 use super::table::{Cursor, Page, STRIPES, stripe_of};
-use super::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, unix_millis};
+use super::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
 use super::versions::{Entry, Value, is_valid};
 use crate::diststore as wire;
 use crate::location::Location;
@@ -221,7 +221,7 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
         Ok(PlacementHistory {
             settlement: history.settlement.unwrap_or(0) as u64,
             restored: history.restored.map(restored).transpose()?,
-            heard_at: unix_millis(),
+            heard_at: 0,
             placements,
             read_placement_id,
             replicas,
@@ -384,10 +384,10 @@ pub fn to_requests(
         };
         let until = by_clock(write.deadline);
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
-        let expires_at = ttl.map(|ttl| unix_millis().saturating_add(ttl));
         let value = write.value.map(|value| Value::of(&key, &value));
         Ok(WriteRequest {
-            value: value.map(|value| value.until(expires_at)),
+            expires: ttl.filter(|_| value.is_some()).and_then(in_millis),
+            value,
             key,
             id: write.id.map_or_else(|| ids.next(), WriteId::from),
             // Without a deadline it may have waited while its caller turned to another node.
@@ -416,10 +416,7 @@ pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> 
             Some(Condition::Version(version)) => Some(version),
             Some(Condition::Unchanged(_)) | None => None,
         },
-        ttl: request
-            .value
-            .as_ref()
-            .and_then(|value| value.ttl(unix_millis())),
+        ttl: request.ttl(),
     }
 }
 

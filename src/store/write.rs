@@ -6,7 +6,7 @@ use super::open_writes::{LATE, OnDone, OpenWrite};
 use super::placement::Key;
 use super::recent_writes::WriteOutcome;
 use super::store::Store;
-use super::types::{Mutation, Refusal};
+use super::types::{Mutation, Refusal, expiry_of};
 use super::versions::Value;
 use super::write_forwarder::ForwardedWrite;
 use crate::rpc::batcher::OnReply;
@@ -68,6 +68,7 @@ impl Store {
 
     pub(super) fn request(&self, (key, value): Mutation, deadline: Instant) -> WriteRequest {
         WriteRequest {
+            expires: expiry_of(value.as_ref()),
             key,
             value,
             id: self.ids.next(),

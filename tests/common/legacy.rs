@@ -431,6 +431,10 @@ impl LocatorSyncHandler for Handler {
         unreachable!("not a method of the original")
     }
 
+    fn handle_network_time(&self) -> thrift::Result<locator::NetworkTime> {
+        unreachable!("not a method of the original")
+    }
+
     fn handle_declare_gone(&self, _location: locator::Location) -> thrift::Result<bool> {
         unreachable!("not a method of the original")
     }

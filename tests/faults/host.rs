@@ -1,8 +1,7 @@
 //! Does a node continue and recover when its host fails it: without file descriptors, threads or
 //! space for its log, on a machine that sleeps, with a name server that does not reply?
 //!
-//! With `FAULTS_LONG=1` the machine sleeps for a minute. Steps of the clock are tested where
-//! time is an argument: in `tests/membership/cases.rs`, and with the versions of the store.
+//! With `FAULTS_LONG=1` the machine sleeps for a minute. Wrong clocks are in `tests/store/clocks.rs`.
 
 use std::fs::{self, File, OpenOptions};
 use std::net::TcpStream;

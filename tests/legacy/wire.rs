@@ -135,6 +135,9 @@ impl LocatorSyncHandler for Recorded {
     fn handle_tunnel(&self, _: locator::Location) -> thrift::Result<bool> {
         Err("not recorded".into())
     }
+    fn handle_network_time(&self) -> thrift::Result<locator::NetworkTime> {
+        Err("not recorded".into())
+    }
     fn handle_declare_gone(&self, _: locator::Location) -> thrift::Result<bool> {
         Err("not recorded".into())
     }

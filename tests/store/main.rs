@@ -9,6 +9,8 @@ mod common;
 
 mod bulk;
 mod busy_host;
+#[cfg(target_os = "linux")]
+mod clocks;
 mod conditional_writes;
 mod crashes;
 mod data_directory;

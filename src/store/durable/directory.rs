@@ -36,6 +36,7 @@ pub struct Directory {
     state: Option<State>,
     lock: File,
     used_at: Option<i64>,
+    skew: i64,
 }
 
 /// What a node has to know when it starts again.
@@ -85,10 +86,11 @@ impl Directory {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false);
         let lock = options.open(path.join("lock")).map_err(failed)?;
-        let mut used_at = [0; 8];
-        let used_at = lock
-            .read_exact_at(&mut used_at, 0)
-            .map(|()| i64::from_be_bytes(used_at));
+        let [used_at, skew] = [0, 8].map(|at| {
+            let mut number = [0; 8];
+            lock.read_exact_at(&mut number, at)
+                .map(|()| i64::from_be_bytes(number))
+        });
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
                 let why = format!("the data directory {shown} is in use by another process");
@@ -123,6 +125,7 @@ impl Directory {
             state: stored.map(|state| State { sync, ..state }),
             lock,
             used_at: used_at.ok(),
+            skew: skew.unwrap_or(0),
         };
         // Before anything is written in another mode, which tells what a power cut may leave.
         if let Some(state) = directory.state.as_ref().filter(|_| written != sync) {
@@ -161,6 +164,17 @@ impl Directory {
     pub fn note_use(&self, unix_millis: i64) {
         // If that fails, its keys are offered to nobody when it returns.
         let _ = self.lock.write_all_at(&unix_millis.to_be_bytes(), 0);
+    }
+
+    /// What [`note_skew`](Directory::note_skew) was told last before this process, or 0.
+    pub(crate) fn skew(&self) -> i64 {
+        self.skew
+    }
+
+    /// This host's clock is so many milliseconds ahead of the network's time.
+    pub(crate) fn note_skew(&self, skew: i64) {
+        // If that fails, the node starts again with the time of its host.
+        let _ = self.lock.write_all_at(&skew.to_be_bytes(), 8);
     }
 
     /// Replaces the state durably. Blocks for some syncs.

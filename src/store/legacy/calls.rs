@@ -17,7 +17,7 @@ use crate::locator::TBaseSyncClient;
 use crate::rpc::dialer::Timeouts;
 use crate::store::placement::Key;
 use crate::store::store::Store;
-use crate::store::types::{Client, unix_millis};
+use crate::store::types::Client;
 use crate::store::versions::{Entry, written_at};
 use crate::sys::Instant;
 
@@ -100,7 +100,7 @@ impl Store {
                 debug!("not put to a legacy node yet: {e}");
                 let times = indexes.iter().map(|index| entries[*index].1.version);
                 if let Some(oldest) = times.map(written_at).min() {
-                    self.doubts.lock().add(&peer, oldest, unix_millis());
+                    self.doubts.lock().add(&peer, oldest, self.node.time());
                 }
             }
         }
@@ -116,14 +116,14 @@ impl Store {
         timeouts: Timeouts,
         body: impl FnOnce(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        if !self.doubts.lock().may_call(peer, unix_millis()) {
+        if !self.doubts.lock().may_call(peer, self.node.time()) {
             let paused = std::io::ErrorKind::TimedOut;
             return Err(Error::Unreachable(peer.clone(), paused.into()));
         }
         let dialer = self.node.dialer();
         let result = dialer.call_with_timeouts(timeouts, StoreSyncClient::new, peer, body);
         if let Err(e) = &result {
-            self.doubts.lock().on_failure(peer, unix_millis());
+            self.doubts.lock().on_failure(peer, self.node.time());
             if e.is_unreachable() {
                 self.node.report_unreachable(peer, e);
             }
@@ -134,7 +134,7 @@ impl Store {
     /// A legacy node that does not know of a change yet forwards what it is asked, perhaps to a
     /// node that does not reply, and waits for that for ever.
     fn check_ring_after_change(&self, peer: &Location, client: &mut Client) -> thrift::Result<()> {
-        if self.doubts.lock().has_ring_changed(unix_millis()) {
+        if self.doubts.lock().has_ring_changed(self.node.time()) {
             self.check_ring(peer, client)?;
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Store {
         if value.is_empty() {
             if known.is_some_and(|known| !known.is_empty()) {
                 // It has lost the value, and perhaps others.
-                let now = unix_millis();
+                let now = self.node.time();
                 self.doubts.lock().add(peer, now, now);
             }
         } else if known != Some(&value) {
@@ -190,7 +190,7 @@ impl Store {
             if copy {
                 let put = WaitingPut {
                     value: value.clone(),
-                    at: unix_millis(),
+                    at: self.node.time(),
                     seen: Some(seen.unwrap_or(0)),
                 };
                 self.waiting_puts.lock().add_if_none(key.bytes, put);

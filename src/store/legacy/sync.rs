@@ -20,7 +20,7 @@ use crate::store::placement::Key;
 use crate::store::rebalance::{DEFAULT_REPLICAS, Phase};
 use crate::store::store::Store;
 use crate::store::table::{Cursor, STRIPES};
-use crate::store::types::{Client, Refusal, unix_millis};
+use crate::store::types::{Client, Refusal};
 use crate::store::versions::{Entry, Value, written_at};
 use crate::sys::Instant;
 
@@ -83,10 +83,10 @@ impl Store {
             self.update_doubts();
             self.bootstrap_among_legacy_nodes();
             executed = self.execute_waiting_puts(executed);
-            let open = self.doubts.lock().open(unix_millis());
+            let open = self.doubts.lock().open(self.node.time());
             for doubt in open {
                 if self.put_all_in_doubt(&doubt) {
-                    self.doubts.lock().resolve(&doubt, unix_millis());
+                    self.doubts.lock().resolve(&doubt, self.node.time());
                 }
             }
             checker.check_if_due(self);
@@ -98,7 +98,7 @@ impl Store {
     pub(in crate::store) fn put(&self, key: Vec<u8>, value: Vec<u8>) {
         let put = WaitingPut {
             value,
-            at: unix_millis(),
+            at: self.node.time(),
             seen: None,
         };
         let must_wait = !self.routing().is_serving() || self.waiting_puts.lock().contains(&key);
@@ -152,7 +152,7 @@ impl Store {
         };
         let (me, ring) = (self.node.location(), self.node.ring());
         let mut doubts = self.doubts.lock();
-        doubts.update(me, &members, &ring, unix_millis());
+        doubts.update(me, &members, &ring, self.node.time());
     }
 
     /// A node that has joined legacy nodes only is the first of its kind.
@@ -177,7 +177,7 @@ impl Store {
             if let Err(why) = &executed {
                 debug!("the put of {} waits: {why}", Key::new(&key));
             }
-            let is_over = unix_millis() - put.at >= PUT_TIMEOUT;
+            let is_over = self.node.time() - put.at >= PUT_TIMEOUT;
             if executed.is_ok() || is_over || put.seen.is_some() {
                 self.waiting_puts.lock().finish(&key, &put);
             }
@@ -204,6 +204,7 @@ impl Store {
                 started: Instant::now(),
                 deadline: Instant::now() + COPY_TIMEOUT,
                 condition: Some(Condition::Unchanged(seen)),
+                expires: None,
             };
             let me = self.routing().me().clone();
             self.write_as_primary(&me, &[&request]);
@@ -445,7 +446,7 @@ impl Checker {
             return;
         }
         self.checked_at = Some(Instant::now());
-        let peers = store.doubts.lock().resolved(unix_millis());
+        let peers = store.doubts.lock().resolved(store.node.time());
         self.cursors.retain(|peer, _| peers.contains(peer));
         for peer in peers {
             let cursor = self.cursors.entry(peer.clone()).or_default();
@@ -453,7 +454,7 @@ impl Checker {
             *cursor = next.unwrap_or_default();
             let synced = store.sync_keys(&peer, TIMEOUTS, i64::MAX, &keys);
             if synced.is_ok_and(|synced| synced.put > 0) {
-                let now = unix_millis();
+                let now = store.node.time();
                 store.doubts.lock().add(&peer, now, now);
             }
         }

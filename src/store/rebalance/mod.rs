@@ -312,7 +312,8 @@ impl Rebalance {
     /// This node was declared down, and the others went on without it: it joins again.
     fn rejoin_as(&mut self, me: NodeId) {
         self.was_given_up = false;
-        self.offers_all = true;
+        // Without a list it has nothing to offer yet: its disk counts only when it gets one.
+        self.offers_all |= self.read.is_some();
         self.confirmed_by.clear();
         let current = self.current().clone();
         let routing = &mut self.routing;

@@ -180,6 +180,9 @@ impl <H: VisitsSyncHandler> VisitsSyncProcessor<H> {
   fn process_events(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_events(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_ping(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TBaseProcessFunctions::process_ping(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -318,6 +321,9 @@ impl <H: VisitsSyncHandler> TProcessor for VisitsSyncProcessor<H> {
       },
       "events" => {
         self.process_events(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "network_time" => {
+        self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
       },
       "ping" => {
         self.process_ping(message_ident.sequence_number, i_prot, o_prot)

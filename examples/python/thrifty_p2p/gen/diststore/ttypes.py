@@ -83,7 +83,7 @@ class ReadResult(TBase):
     Attributes:
      - value
      - version
-     - expires_at: When the value expires, if it does: in milliseconds since 1970, by the clock of its primary.
+     - expires_at: When the value expires, if it does: in milliseconds since 1970, by the clocks of most nodes.
 
     """
 
@@ -807,7 +807,7 @@ class ListedKey(TBase):
      - bytes: The size of the value.
      - version
      - value: The value, if it was asked for.
-     - expires_at: When the value expires, if it does, in milliseconds since 1970 by the clock of its primary.
+     - expires_at: When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes.
 
     """
 

@@ -122,6 +122,13 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
         """
         pass
 
+    def network_time(self):
+        """
+        The callee's clocks. Nodes of earlier releases do not know the method.
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -445,6 +452,36 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
             return result.success
         raise TApplicationException(TApplicationException.MISSING_RESULT, "events failed: unknown result")
 
+    def network_time(self):
+        """
+        The callee's clocks. Nodes of earlier releases do not know the method.
+
+        """
+        self.send_network_time()
+        return self.recv_network_time()
+
+    def send_network_time(self):
+        self._oprot.writeMessageBegin('network_time', TMessageType.CALL, self._seqid)
+        args = network_time_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_network_time(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = network_time_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "network_time failed: unknown result")
+
 
 class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -460,6 +497,7 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
         self._processMap["tunnel"] = Processor.process_tunnel
         self._processMap["declare_gone"] = Processor.process_declare_gone
         self._processMap["events"] = Processor.process_events
+        self._processMap["network_time"] = Processor.process_network_time
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -695,6 +733,29 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("events", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_network_time(self, seqid, iprot, oprot):
+        args = network_time_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = network_time_result()
+        try:
+            result.success = self._handler.network_time()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("network_time", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -1080,6 +1141,36 @@ class events_result(TBase):
 all_structs.append(events_result)
 events_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [Events, None], None, ),  # 0
+)
+
+
+class network_time_args(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(network_time_args)
+network_time_args.thrift_spec = (
+)
+
+
+class network_time_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(network_time_result)
+network_time_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [NetworkTime, None], None, ),  # 0
 )
 fix_spec(all_structs)
 del all_structs

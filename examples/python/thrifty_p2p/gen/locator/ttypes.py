@@ -82,6 +82,28 @@ class EventKind(TBase):
     }
 
 
+class TimeSource(TBase):
+    """
+    Where a node has its time from. A node takes the time of a peer with a later source.
+
+    """
+    HOST = 0
+    DISK = 1
+    NETWORK = 2
+
+    _VALUES_TO_NAMES = {
+        0: "HOST",
+        1: "DISK",
+        2: "NETWORK",
+    }
+
+    _NAMES_TO_VALUES = {
+        "HOST": 0,
+        "DISK": 1,
+        "NETWORK": 2,
+    }
+
+
 class Location(TBase):
     """
     Where a node is reached. The port's 16 bits are those of an unsigned number.
@@ -238,6 +260,37 @@ class Events(TBase):
         self.events = events
         self.last = last
         self.is_gap = is_gap
+
+
+class NetworkTime(TBase):
+    """
+    The clocks of a node, in milliseconds since 1970.
+
+    Attributes:
+     - network: As in `Gossip`.
+     - source
+     - time: The time of incarnations and versions. It began as the first node's date, and ignores steps
+    of wall clocks.
+     - earliest: With the source DISK: a time that some node has seen pass.
+     - date: The wall clock of its host.
+
+    """
+
+    __slots__ = (
+        'network',
+        'source',
+        'time',
+        'earliest',
+        'date',
+    )
+
+
+    def __init__(self, network=None, source=None, time=None, earliest=None, date=None,):
+        self.network = network
+        self.source = source
+        self.time = time
+        self.earliest = earliest
+        self.date = date
 all_structs.append(Location)
 Location.thrift_spec = (
     None,  # 0
@@ -283,6 +336,15 @@ Events.thrift_spec = (
     (1, TType.LIST, 'events', (TType.STRUCT, [Event, None], False), None, ),  # 1
     (2, TType.I64, 'last', None, None, ),  # 2
     (3, TType.BOOL, 'is_gap', None, None, ),  # 3
+)
+all_structs.append(NetworkTime)
+NetworkTime.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'network', 'UTF8', None, ),  # 1
+    (2, TType.I32, 'source', None, None, ),  # 2
+    (3, TType.I64, 'time', None, None, ),  # 3
+    (4, TType.I64, 'earliest', None, None, ),  # 4
+    (5, TType.I64, 'date', None, None, ),  # 5
 )
 fix_spec(all_structs)
 del all_structs
