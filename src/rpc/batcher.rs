@@ -197,13 +197,17 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             queue.idle_sender.get_or_insert_with(idle);
         }
         drop(queues);
-        let replies = batch.map(|(items, on_replies)| {
+        let replies = batch.map(|(items, mut on_replies)| {
             if items.iter().map(Item::size).sum::<usize>() > LARGE_BATCH {
                 on_sent();
             }
             let call = AssertUnwindSafe(|| (self.call)(peer, &items, &on_sent));
             // The items of a call that panics get no reply.
-            let mut replies = catch_unwind(call).unwrap_or_default().into_iter();
+            let replies = catch_unwind(call);
+            if replies.as_ref().is_ok_and(Vec::is_empty) {
+                on_replies.extend(self.take_held_up(peer));
+            }
+            let mut replies = replies.unwrap_or_default().into_iter();
             let replies = on_replies
                 .into_iter()
                 .map(|on_reply| (on_reply, replies.next()));
@@ -211,6 +215,18 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         });
         on_sent();
         replies
+    }
+
+    /// Takes the items that wait for a long call, which has failed. They fail with it: another call to
+    /// a peer that hangs would take as long again, and their senders may know a better peer by now.
+    fn take_held_up(&self, peer: &Location) -> Vec<OnReply<A>> {
+        let mut queues = self.queues.lock();
+        let is_long = |since: Instant| since.elapsed() > self.max_wait;
+        let queue = queues
+            .get_mut(peer)
+            .filter(|queue| queue.busy_since.is_some_and(is_long));
+        let waiting = queue.into_iter().flat_map(|queue| queue.waiting.drain(..));
+        waiting.map(|(_, on_reply)| on_reply).collect()
     }
 
     /// Leaves a busy queue to a sender. Without items the queue becomes idle instead.
@@ -349,6 +365,16 @@ mod tests {
             },
         );
         (Arc::new(batcher), wait_for_start, go_on)
+    }
+
+    #[test]
+    fn items_that_wait_for_a_long_call_fail_with_it() {
+        let batcher = Batcher::new(1, |_: &Location, items: &[u32], _: &dyn Fn()| {
+            thread::sleep(2 * MAX_WAIT);
+            items.iter().copied().filter(|item| *item != 2).collect()
+        });
+        let items = [1, 2, 3].map(|item| (at(1), item));
+        assert_eq!(batcher.call(items.into()), [Some(1), None, None]);
     }
 
     #[test]

@@ -42,7 +42,10 @@ impl Store {
             cut_links = now_cut;
             reported.retain(|_, at| at.elapsed() < REPORT_INTERVAL);
             for peer in self.slow_peers(SLOW_CALL) {
-                if let Entry::Vacant(new) = reported.entry(peer) {
+                if self.node.is_down(&peer) && !self.node.ring().contains(&peer) {
+                    // The call was in a queue when the connections to it were closed.
+                    self.close_connections(&peer);
+                } else if let Entry::Vacant(new) = reported.entry(peer) {
                     self.node.report_slow(new.key());
                     new.insert(Instant::now());
                 }
