@@ -232,10 +232,20 @@ impl NodeOptions {
     }
 
     /// The peers to join, as [`serve`](crate::handler::serve) takes them. With `--bootstrap` it is
-    /// the node itself.
+    /// the node itself. Otherwise, if members may know its address, the node is told to wait for
+    /// their calls before it starts a network.
     pub fn peers(&self, node: &Node) -> Vec<Location> {
         if self.bootstrap {
             return vec![node.location().clone()];
+        }
+        // Without peers, members on this host are found by their ports.
+        let is_local = node
+            .location()
+            .address()
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_loopback());
+        if self.port != Some(0) && !(is_local && self.peers.is_empty()) {
+            node.expect_callers();
         }
         self.peers.clone()
     }

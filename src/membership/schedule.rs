@@ -101,13 +101,31 @@ impl Membership {
         for seed in self.sample_missing_seeds(fanout) {
             self.exchange_with(&seed, Purpose::Probe);
         }
-        for peer in self.sample_down() {
+        for peer in [self.down_predecessors(), self.sample_down()].concat() {
             self.exchange_with(&peer, Purpose::Probe);
         }
     }
 
-    /// The DOWN members that this node calls now. On average one node of ours calls each, in a
-    /// network of any size. A legacy node that returns calls nobody, so two call it.
+    /// DOWN members whose successor this node is. It calls them in every interval: a process that starts
+    /// there without a peer waits for one interval before it starts another network.
+    fn down_predecessors(&mut self) -> Vec<Location> {
+        let is_ours = |peer: &Location| !self.table.legacy().contains(peer);
+        let down = self
+            .table
+            .iter()
+            .filter(|member| member.status == Status::Down && !member.is_legacy());
+        let is_mine =
+            |down: &&Location| successor(&self.ring, down, is_ours).as_ref() == Some(&self.me);
+        let mine = down
+            .map(|member| &member.location)
+            .filter(is_mine)
+            .cloned()
+            .collect();
+        self.rng.sample(mine, MAX_RECONNECTS / 2)
+    }
+
+    /// Further DOWN members that this node calls now. On average one node of ours calls each, in
+    /// a network of any size. A legacy node that returns calls nobody, so two call it.
     fn sample_down(&mut self) -> Vec<Location> {
         let down = self
             .table

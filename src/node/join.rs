@@ -29,6 +29,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// host.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a node without a peer waits to be called: members call a location that is down every two
+/// seconds.
+const CALLER_TIMEOUT: Duration = Duration::from_millis(2_500);
+
 /// How long one attempt to call the peer may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,7 +56,7 @@ impl Node {
     /// network. From then on passes changes to `on_change`. Returns whether it started a network.
     /// `may_join` has the last word on the peer.
     ///
-    /// The server must be running. Blocks for twenty seconds at most, and a second for each peer.
+    /// The server must be running. Blocks for 25 seconds at most, and a second for each peer.
     ///
     /// # Errors
     /// No peer can be reached, or one belongs to another kind of network; no thread can be started.
@@ -63,7 +67,10 @@ impl Node {
         may_join: impl FnOnce(&Location) -> Result<(), Error>,
         on_change: impl Fn(&[Event]) + Send + 'static,
     ) -> Result<bool, Error> {
-        let peer = self.choose_peer(service_type, peers)?;
+        let peer = match self.choose_peer(service_type, peers)? {
+            None => self.wait_for_caller()?,
+            peer => peer,
+        };
         if let Some(peer) = &peer {
             may_join(peer)?;
             // If this fails, the first exchange asks again.
@@ -89,6 +96,40 @@ impl Node {
         self.check_clock(&peer)?;
         self.set_joined();
         Ok(false)
+    }
+
+    /// This node may have been a member at its location: it waits to be called before it starts a
+    /// network.
+    pub(crate) fn expect_callers(&self) {
+        self.shared.state.lock().expects_callers = true;
+    }
+
+    /// A member that knows this location from a former process, if one is expected and calls in time.
+    fn wait_for_caller(&self) -> Result<Option<Location>, Error> {
+        let state = self.shared.state.lock();
+        if !state.expects_callers || state.is_returning {
+            return Ok(None);
+        }
+        drop(state);
+        self.announce_wait(None);
+        info!(
+            "waiting {CALLER_TIMEOUT:?} for members that know this address; --bootstrap does not wait"
+        );
+        let deadline = Instant::now() + CALLER_TIMEOUT;
+        loop {
+            let caller = self.read(|membership| {
+                let mut members = membership.live().map(|(member, _)| member);
+                members
+                    .find(|member| membership.contact(member).is_some())
+                    .cloned()
+            });
+            if caller.is_some() || Instant::now() >= deadline {
+                return Ok(caller);
+            }
+            if self.endpoint().shutdown().wait_for(RETRY) {
+                return Err(interrupted());
+            }
+        }
     }
 
     fn set_joined(&self) {

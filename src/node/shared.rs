@@ -81,6 +81,8 @@ pub(super) struct State {
     pub has_started: bool,
     /// The node was a member of its network before, and looks for the other ones.
     pub is_returning: bool,
+    /// It may have been one without knowing, and waits to be called before it starts a network.
+    pub expects_callers: bool,
     /// Events that the view does not account for yet.
     pub new_events: Vec<Event>,
     /// Events for the log and the handler.
@@ -171,6 +173,7 @@ impl Shared {
                 has_joined: false,
                 has_started: false,
                 is_returning: false,
+                expects_callers: false,
                 new_events: Vec::new(),
                 events: PendingEvents::default(),
                 collected: 0,

@@ -62,11 +62,10 @@ pub fn all_agree<'a>(nodes: impl IntoIterator<Item = &'a NodeProcess>, timeout: 
     });
 }
 
-/// Starts the first node of a new network: its peer is itself, so it probes no other port.
+/// Starts the first node of a new network.
 pub fn start_bootstrap() -> NodeProcess {
     let port = free_port().to_string();
-    let itself = format!("127.0.0.1:{port}");
-    NodeProcess::start_exactly("location", &["--port", &port, "--host", &itself])
+    NodeProcess::start_exactly("location", &["--port", &port, "--bootstrap"])
 }
 
 /// A free port that this process has not used yet, with the nine after it. Nodes of ours call legacy

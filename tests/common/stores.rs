@@ -45,9 +45,9 @@ impl Stores {
             options: options.iter().map(ToString::to_string).collect(),
         };
         let port = free_port().to_string();
-        // Its peer is itself, so it starts a new network and probes no other port.
-        let itself = format!("127.0.0.1:{port}");
-        stores.nodes.push(stores.spawn_in(zone(0), &port, &itself));
+        stores
+            .nodes
+            .push(stores.spawn_with(zone(0), &["--port", &port, "--bootstrap"]));
         stores.nodes[0].wait_until_it_serves();
         let first = stores.nodes[0].at().to_owned();
         for index in 1..size {
@@ -72,8 +72,12 @@ impl Stores {
 
     /// The same in a zone.
     pub fn spawn_in(&self, zone: Option<usize>, port: &str, peer: &str) -> NodeProcess {
+        self.spawn_with(zone, &["--port", port, "--host", peer])
+    }
+
+    fn spawn_with(&self, zone: Option<usize>, arguments: &[&str]) -> NodeProcess {
         let tag = zone.map(|zone| format!("--tag=zone=b{zone}"));
-        let mut arguments = vec!["--port", port, "--host", peer];
+        let mut arguments = arguments.to_vec();
         arguments.extend(tag.iter().chain(&self.options).map(String::as_str));
         NodeProcess::spawn("storeserver", &arguments)
     }

@@ -90,6 +90,24 @@ fn two_networks_stay_apart_when_a_port_is_taken_by_a_node_of_the_other_one() {
 }
 
 #[test]
+fn the_line_that_started_the_first_node_returns_to_its_network_after_a_crash() {
+    let port = crate::common::network::free_port().to_string();
+    let start = || NodeProcess::start_exactly("storeserver", &["-p", &port, "-h", &at(&port)]);
+    let mut first = start();
+    let second = NodeProcess::start("storeserver", &["-h", first.at()]);
+    assert!(
+        run("storeput", &["-h", second.at(), "k", "v"])
+            .status
+            .success()
+    );
+    first.kill();
+    wait_for_members(&second, vec![second.at()]);
+    let first = start();
+    wait_for_members(&first, vec![first.at(), second.at()]);
+    assert_eq!(text(&run("storeget", &["-h", first.at(), "k"])), "v\n");
+}
+
+#[test]
 fn a_node_joins_only_the_network_whose_name_it_is_given() {
     let named = NodeProcess::start("location", &["--bootstrap", "--network", "blue"]);
     assert_eq!(network_and_members(named.at()).0, "locator.Locator/blue");
