@@ -67,6 +67,7 @@ impl Membership {
             }
             Status::Down => self.on_down(member, suspect_since),
             Status::Left => {
+                self.has_new_leaver = true;
                 self.remove_from_ring(location, EventKind::Left);
                 self.keep_record(location, config::LEFT_RETENTION);
             }

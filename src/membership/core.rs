@@ -119,6 +119,8 @@ pub struct Membership {
     pub(super) leaving_since: Option<Duration>,
     /// Events that the driver has not taken yet.
     pub(super) pending_events: Vec<Event>,
+    /// A member has left since the driver asked.
+    pub(super) has_new_leaver: bool,
     /// Until when no rejected gossip of a sender is reported.
     pub(super) reported: Timers,
 }
@@ -175,6 +177,7 @@ impl Membership {
             running_since: now.monotonic,
             leaving_since: None,
             pending_events: Vec::new(),
+            has_new_leaver: false,
             reported: Timers::default(),
         };
         membership.apply(Member {

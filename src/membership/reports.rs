@@ -19,6 +19,12 @@ impl Membership {
         mem::take(&mut self.pending_events)
     }
 
+    /// Has a member left since the last call? One that was not on the ring here causes no event, but
+    /// its process runs, and the layer above may have to answer it.
+    pub(crate) fn take_new_leaver(&mut self) -> bool {
+        mem::take(&mut self.has_new_leaver)
+    }
+
     pub(super) fn push_event(&mut self, location: &Location, kind: EventKind) {
         let record = self.table.get(location);
         self.pending_events.push(Event {

@@ -212,7 +212,7 @@ impl Shared {
     /// the driver only, so that rings are computed one after another and never under the lock.
     /// Returns the lock again.
     pub fn publish<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        while !state.new_events.is_empty() {
+        while state.membership.take_new_leaver() || !state.new_events.is_empty() {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
             let live = state.membership.live();
             let live = live.map(|(location, generation)| (location.clone(), generation));

@@ -10,6 +10,7 @@ use log::{info, warn};
 use super::announcer::POLL_INTERVAL;
 use super::placement::Placement;
 use super::store::Store;
+use crate::error::Error;
 use crate::plural::counted;
 use crate::sys::Instant;
 
@@ -29,6 +30,8 @@ struct Handoff<'a> {
     store: &'a Store,
     /// Keys that the node held when it left.
     keys: usize,
+    /// No other node held them.
+    has_only_copies: bool,
     /// The members that were to take over.
     successors: Arc<Placement>,
     /// Since when there has been no other member.
@@ -40,11 +43,14 @@ impl Store {
     /// progress. Blocks as long as that takes.
     pub(super) fn wait_for_handoff(&self) {
         self.sent.store(0, Relaxed);
+        let routing = self.routing().clone();
+        let was_alone = routing.placements()[0].members().eq([routing.me()]);
         self.update_rebalance();
         let handoff = Handoff {
             store: self,
             keys: self.table.keys(),
             successors: self.rebalance().current().clone(),
+            has_only_copies: was_alone || routing.replicas() == Some(1),
             alone_since: None,
         };
         handoff.wait();
@@ -58,7 +64,13 @@ impl Handoff<'_> {
         // Drawn to stderr, if that is a terminal. Otherwise the log has lines.
         let bar = ProgressBar::new(self.keys as u64);
         let (mut sent, mut sent_at) = (0, Instant::now());
-        while !self.is_over() && !store.is_stopped() {
+        while !self.is_over() {
+            if store.is_stopped() {
+                return;
+            }
+            if !store.routing().missing().is_empty() {
+                return info!("no handoff: the network has not been restored from its disks yet");
+            }
             if self.is_last_node() {
                 return self.finish_as_last_node();
             }
@@ -67,9 +79,7 @@ impl Handoff<'_> {
                 (sent, sent_at) = (now_sent, Instant::now());
             }
             if sent_at.elapsed() > HANDOFF_TIMEOUT {
-                let keys = counted(self.keys, "key");
-                warn!("exiting before all others had what they need of {keys} here");
-                return;
+                return self.give_up("the others have taken nothing for ten minutes");
             }
             store.wait_for_change(store.changes(), POLL_INTERVAL);
             bar.set_position(now_sent);
@@ -79,9 +89,23 @@ impl Handoff<'_> {
             }
         }
         bar.finish_and_clear();
+        if self.keys > 0 && store.rebalance().was_left_out() {
+            return self.give_up("the others have gone on without this node");
+        }
         match store.sent.load(Relaxed) {
             0 => info!("handoff complete: the others have all keys already"),
             sent => info!("handoff complete: {}", counted(sent, "key")),
+        }
+    }
+
+    /// Ends a handoff that is not complete. That is an error if no other node has copies.
+    fn give_up(&self, why: &str) {
+        let keys = counted(self.keys, "key");
+        let text = format!("the handoff of {keys} is not complete: {why}");
+        if self.keys > 0 && self.has_only_copies {
+            self.store.fail(Error::Data(text));
+        } else {
+            warn!("{text}");
         }
     }
 

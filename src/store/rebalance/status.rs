@@ -192,6 +192,12 @@ impl Rebalance {
         self.advance();
     }
 
+    /// Has a member gone on without this leaving node, or does none count on it? Then the others may
+    /// have switched without what it holds.
+    pub(crate) fn was_left_out(&self) -> bool {
+        self.was_given_up || !self.statuses.values().any(|status| self.is_seen_by(status))
+    }
+
     fn is_seen_by(&self, status: &RebalanceStatus) -> bool {
         status.seen_generation == Some(self.me.generation)
     }
