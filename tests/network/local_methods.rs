@@ -11,11 +11,11 @@ use crate::common::namespace::Namespace;
 use crate::common::raw::message;
 
 /// The addresses of the two machines.
-const NEAR: &str = "10.98.0.1";
-const FAR: &str = "10.98.0.2";
+pub const NEAR: &str = "10.98.0.1";
+pub const FAR: &str = "10.98.0.2";
 
 /// Two hosts that are connected. None, with a message, if they cannot be created.
-fn two_hosts() -> Option<[Namespace; 2]> {
+pub fn two_hosts() -> Option<[Namespace; 2]> {
     let create = || -> Result<[Namespace; 2], String> {
         let hosts = [Namespace::new("near")?, Namespace::new("far")?];
         let [near, far] = &hosts;

@@ -6,8 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use crate::common::legacy::LegacyNode;
+use crate::common::namespace::Namespace;
 use crate::common::network::all_agree;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run_with_input};
+use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run_with_input};
+use crate::local_methods::{FAR, NEAR, two_hosts};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use thrifty_p2p::endpoint::BindOptions;
@@ -99,6 +101,34 @@ fn shares_are_those_of_the_owners_also_with_copies_and_tags() {
         assert_eq!(sizes.iter().sum::<usize>(), total, "{option}");
         assert_eq!(sizes.iter().position(|size| *size > 0), Some(3 - sharing));
     }
+}
+
+#[test]
+fn two_hosts_that_run_the_same_line_divide_the_files() {
+    let Some([near, far]) = two_hosts() else {
+        return;
+    };
+    let start = |host: &Namespace, options: &[&str]| {
+        let mut command = host.command("location");
+        command.args(options);
+        NodeProcess::spawn_command(command, options.join(" "))
+    };
+    let locate = |host: &Namespace, options: &[&str]| {
+        let mut command = host.command("locatekeys");
+        pipe(
+            command.args(["-h", NEAR, "--timeout=60"]).args(options),
+            files().as_bytes(),
+        )
+    };
+    let mut first = start(&near, &["--bootstrap", "--advertise", NEAR]);
+    first.wait_until_it_serves();
+    let (status, why) = ended(&locate(&far, &["--mine"]));
+    assert!(status == Some(3) && why.contains("of this host"), "{why}");
+    let _second = start(&far, &["-h", NEAR, "--advertise", FAR]);
+    let shares = [&near, &far].map(|host| locate(host, &["--mine", "--min-nodes=2"]).stdout);
+    assert!(shares.iter().all(|share| !share.is_empty()));
+    assert_eq!(shares.concat().len(), files().len());
+    assert_eq!(locate(&far, &["--of=localhost:9900"]).stdout, shares[1]);
 }
 
 #[test]
