@@ -13,6 +13,8 @@ K = TypeVar("K", bound=Key)
 
 def as_bytes(data: Key, what: str = "key") -> bytes:
     """Text as UTF-8. The name of a file gets the bytes that it has on disk, also if they are no UTF-8."""
+    if type(data) is bytes:
+        return data
     if isinstance(data, str):
         return data.encode("utf-8", "surrogateescape")
     if isinstance(data, (bytes, bytearray, memoryview)):
