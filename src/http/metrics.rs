@@ -1,4 +1,4 @@
-//! `Metrics`: a node's counters as OpenMetrics text.
+//! `Metrics`: a node's counters in the text format of Prometheus, or as OpenMetrics.
 //!
 //! They are read when they are asked for, from the counters that the node has anyway. Names and
 //! units follow Prometheus' conventions; all start with `thrifty_`.
@@ -12,8 +12,44 @@ use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::rpc::stats::close_counts;
 
-/// The type of the text.
-pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// How metrics are written. The lines with values are the same in both.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    /// That of Prometheus, which every collector reads.
+    #[default]
+    Text,
+    OpenMetrics,
+}
+
+impl Format {
+    /// The one that an `Accept` header in lower case prefers.
+    pub fn accepted(accept: &str) -> Format {
+        let quality = |wanted: &str| {
+            let of_range = |range: &str| {
+                let mut parts = range.split(';').map(str::trim);
+                parts.next().filter(|name| *name == wanted)?;
+                parts
+                    .find_map(|part| part.strip_prefix("q="))
+                    .map_or(Some(1.0), |q| q.parse().ok())
+            };
+            accept.split(',').filter_map(of_range).reduce(f32::max)
+        };
+        let text = ["text/plain", "text/*", "*/*"]
+            .into_iter()
+            .find_map(quality);
+        match quality("application/openmetrics-text") {
+            Some(open) if open > 0.0 && Some(open) >= text => Format::OpenMetrics,
+            _ => Format::Text,
+        }
+    }
+
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Format::Text => "text/plain; version=0.0.4; charset=utf-8",
+            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
 
 /// The name, the type and the description of each metric. A unit ends a name.
 const DESCRIPTIONS: &str = "\
@@ -51,7 +87,10 @@ store_disk_free_bytes gauge Free bytes of the file system of the data directory"
 
 /// Collects metrics.
 #[derive(Default)]
-pub struct Metrics(String);
+pub struct Metrics {
+    text: String,
+    format: Format,
+}
 
 impl Metrics {
     /// Adds the value of a metric. One that this module does not describe has no known type.
@@ -82,10 +121,15 @@ impl Metrics {
         let (kind, help) = found
             .and_then(|rest| rest.split_once(' '))
             .unwrap_or(("unknown", ""));
-        self.0 += &format!("# HELP thrifty_{name} {help}\n# TYPE thrifty_{name} {kind}\n");
+        let (name, kind) = match (self.format, kind) {
+            (Format::Text, "counter") => (format!("{name}_total"), kind),
+            (Format::Text, "unknown") => (name.into(), "untyped"),
+            _ => (name.into(), kind),
+        };
+        self.text += &format!("# HELP thrifty_{name} {help}\n# TYPE thrifty_{name} {kind}\n");
         for unit in ["seconds", "bytes"] {
-            if name.ends_with(unit) {
-                self.0 += &format!("# UNIT thrifty_{name} {unit}\n");
+            if self.format == Format::OpenMetrics && name.ends_with(unit) {
+                self.text += &format!("# UNIT thrifty_{name} {unit}\n");
             }
         }
         kind
@@ -102,7 +146,7 @@ impl Metrics {
             true => String::new(),
             false => format!("{{{}}}", labels.join(",")),
         };
-        self.0 += &format!("thrifty_{name}{labels} {value}\n");
+        self.text += &format!("thrifty_{name}{labels} {value}\n");
     }
 
     fn add_server(&mut self, node: &Node) {
@@ -161,13 +205,17 @@ impl Metrics {
 }
 
 /// The metrics of a source as text.
-pub(super) fn encode(source: &dyn Source) -> String {
+pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     let (mut metrics, node) = (Metrics::default(), source.node());
+    metrics.format = format;
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
     metrics.add_all("build_info", "version", version);
     metrics.add_server(node);
     metrics.add_methods(node);
     metrics.add_membership(node);
     source.add_metrics(&mut metrics);
-    metrics.0 + "# EOF\n"
+    match format {
+        Format::Text => metrics.text,
+        Format::OpenMetrics => metrics.text + "# EOF\n",
+    }
 }

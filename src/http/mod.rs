@@ -5,7 +5,7 @@
 //! | `/` | a page that shows the network live |
 //! | `/status.json` | what `storestatus --json` (or `locationstatus --json`) prints, and `here`: what only this node knows |
 //! | `/key.json?KEY` | where a key lies and who holds which version of it |
-//! | `/metrics` | this node's counters, as OpenMetrics text |
+//! | `/metrics` | this node's counters, in the format that `Accept` asks for |
 //! | `/livez`, `/readyz` | does the process answer; has it joined, and does it serve? |
 //!
 //! Nothing can be changed here: only GET and HEAD are answered. The port is off by default. It

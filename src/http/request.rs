@@ -21,6 +21,8 @@ pub(super) struct Request {
     pub path: String,
     /// What follows the question mark, decoded.
     pub query: Vec<u8>,
+    /// All `Accept` headers as one, in lower case.
+    pub accept: String,
     /// The peer may send another request on the connection.
     pub keeps_alive: bool,
 }
@@ -119,13 +121,29 @@ fn parse(bytes: &[u8]) -> Option<(Next, usize)> {
     }
     let target = parsed.path.unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let accept = parsed
+        .headers
+        .iter()
+        .filter(|header| header.name.eq_ignore_ascii_case("accept"));
+    let accept = Vec::from_iter(accept.map(|header| String::from_utf8_lossy(header.value)));
     let request = Request {
         is_head,
-        path: path.to_owned(),
+        path: without_origin(path).to_owned(),
+        accept: accept.join(",").to_ascii_lowercase(),
         query: percent_decode_str(query).collect(),
         keeps_alive: parsed.version == Some(1) && !has("connection", "close"),
     };
     Some((Next::Request(request), length))
+}
+
+/// The path of a target, which may have the absolute form, `http://host/path`.
+fn without_origin(target: &str) -> &str {
+    match target.split_once("://") {
+        Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "http" | "https") => {
+            rest.find('/').map_or("/", |at| &rest[at..])
+        }
+        _ => target,
+    }
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Headers of every answer: other sites can neither embed nor read it, and it is not kept.
+/// Headers of every answer: other origins can neither embed nor read it, and it is not kept. A site whose name
+/// resolves to this node is the same origin. `Host` is not checked against that, because proxies pass on any name.
 const HEADERS: &str = "Allow: GET, HEAD\r\nCache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
     Referrer-Policy: no-referrer\r\nCross-Origin-Resource-Policy: same-origin\r\n";
 
@@ -122,7 +123,10 @@ impl HttpService {
             "/livez" => Answer::new(OK, TEXT, "ok\n"),
             "/readyz" if is_ready(source) => Answer::new(OK, TEXT, "ready\n"),
             "/readyz" => Answer::new(UNAVAILABLE, TEXT, "joining or leaving\n"),
-            "/metrics" => Answer::new(OK, metrics::CONTENT_TYPE, metrics::encode(source)),
+            "/metrics" => {
+                let format = metrics::Format::accepted(&request.accept);
+                Answer::new(OK, format.content_type(), metrics::encode(source, format))
+            }
             "/status.json" => self.cached(b"", || source.status()),
             "/key.json" if request.query.len() <= MAX_KEY => {
                 // A slash, so that no key is the question for the status.

@@ -160,11 +160,13 @@ fn several_requests_on_one_connection_are_answered_in_order() {
     assert_eq!(statuses, ["200", "404", "200"]);
 }
 
-/// Reads OpenMetrics text strictly.
+/// Reads metrics in either format, OpenMetrics strictly.
 const PARSE: &str = "
 import sys
-from prometheus_client.openmetrics.parser import text_string_to_metric_families
-families = list(text_string_to_metric_families(sys.stdin.read()))
+from prometheus_client import parser as plain
+from prometheus_client.openmetrics import parser as strict
+text = sys.stdin.read()
+families = list((strict if '# EOF' in text else plain).text_string_to_metric_families(text))
 assert len(families) > 15, families
 for family in families:
     assert family.documentation and family.samples or family.name == 'thrifty_failed_calls', family
@@ -398,4 +400,49 @@ impl Random {
             .wrapping_add(1);
         (self.0 >> 33) as usize % end
     }
+}
+
+#[test]
+fn metrics_have_the_format_that_is_asked_for() {
+    let node = NodeProcess::start("storeserver", &[&["--bootstrap"], &HTTP[..]].concat());
+    StoreClient::new(node.location.clone())
+        .put(b"a", b"1")
+        .unwrap();
+    let ask = |accept: &str| {
+        let request = format!("GET /metrics HTTP/1.0\r\nAccept: {accept}\r\n\r\n");
+        send(&http_of(&node), request.as_bytes()).unwrap()
+    };
+    for (accept, is_open) in [
+        ("*/*", false),
+        ("application/openmetrics-text;q=0", false),
+        ("application/openmetrics-text; q=0.5, text/plain", false),
+        (
+            "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.3,*/*;q=0.2",
+            true,
+        ),
+    ] {
+        let answer = ask(accept);
+        assert_eq!(
+            answer.head.contains("text/plain; version=0.0.4"),
+            !is_open,
+            "{accept}"
+        );
+        assert_eq!(answer.body.ends_with("# EOF\n"), is_open, "{accept}");
+    }
+    eventually("the write is counted", SOON, || {
+        ask("*/*").body.contains("_bucket")
+    });
+    parse(&ask("application/openmetrics-text").body);
+}
+
+#[test]
+fn a_request_may_name_its_target_in_absolute_form() {
+    let node = NodeProcess::start("location", &[&["--bootstrap"], &HTTP[..]].concat());
+    let at = http_of(&node);
+    assert!(get(&at, &format!("HTTP://{at}")).head.contains("text/html"));
+    assert_eq!(
+        get_json(&at, &format!("http://{at}/key.json?http://a/b"))["key"],
+        "http://a/b"
+    );
+    assert_eq!(get(&at, "/x://y/livez").status, 404);
 }
