@@ -1,11 +1,14 @@
-//! Ends of a program before its body does: by `--timeout`, or by a signal.
+//! Ends of a program before its body does: by `--timeout`, by a signal, or with its reader.
 
 use std::fmt::Display;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
 use log::error;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 
 use super::FAILED;
@@ -96,6 +99,28 @@ pub(super) fn exit_after(time: Duration) -> Result<(), Error> {
         end(i32::from(FAILED));
     };
     let watch = thread::Builder::new().name("timeout".into()).spawn(exit);
+    watch.map(drop).map_err(Error::Io)
+}
+
+/// Ends this process with status 0 when nobody reads stdout any more, also while it has nothing to write.
+///
+/// # Errors
+/// [`Error::Io`] if no thread can be started.
+pub(crate) fn end_with_reader() -> Result<(), Error> {
+    let wait = || {
+        let stdout = std::io::stdout();
+        // An error and a hang-up are reported without being asked for.
+        let mut polled = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
+        while poll(&mut polled, PollTimeout::NONE) == Err(Errno::EINTR) {}
+        let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
+        if polled[0]
+            .revents()
+            .is_some_and(|events| events.intersects(closed))
+        {
+            end(0);
+        }
+    };
+    let watch = thread::Builder::new().name("reader".into()).spawn(wait);
     watch.map(drop).map_err(Error::Io)
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `-h` is `--host`, as in the original. Help is `--help` only.
 
+mod arguments;
 mod common;
 mod exit;
 mod limits;
@@ -30,8 +31,8 @@ use crate::node::Node;
 use crate::store::placement::Key;
 use common::CommonOptions;
 
-pub(crate) use exit::say_if_interrupted;
 pub use exit::{Undo, keeps_waiting, undo_at_end};
+pub(crate) use exit::{end_with_reader, say_if_interrupted};
 pub use limits::LimitOptions;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
 pub(crate) use signals::{end_as_first_process, end_node_on_signals, end_while_starting};
@@ -172,18 +173,23 @@ fn run_command<O: FromArgMatches, T: Termination>(
     body: impl FnOnce(O) -> Result<T, Error>,
 ) -> ExitCode {
     signals::keep_hangup_ignored();
-    let matches = command.clone().get_matches();
+    let matches = arguments::parse(command.clone());
     let common = CommonOptions::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     let options = || O::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     common.start_log(quiet);
-    let done = match common.describe(command) {
+    let done = match common.describe(command.clone()) {
         Some(text) => print(&[&text]).map(|()| ExitCode::SUCCESS),
         None => body(options()).map(Termination::report),
     };
     let status = match done {
         Ok(status) => status,
         Err(e) => {
-            error!("{e}");
+            // A node that has answered was named rightly.
+            let variable = match e {
+                Error::Remote(..) => String::new(),
+                _ => arguments::variable_in(&e.to_string(), &command, &matches),
+            };
+            error!("{e}{variable}");
             status(&e)
         }
     };

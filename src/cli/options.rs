@@ -8,6 +8,7 @@ use std::time::Duration;
 use ::log::info;
 use clap::Args;
 
+use super::arguments::is_set;
 use super::common::CommonOptions;
 use super::limits::LimitOptions;
 use crate::client::StoreClient;
@@ -15,7 +16,7 @@ use crate::client::ring::RingClient;
 use crate::discover::{check_peer, find_peer_of_kind};
 use crate::endpoint::{BindOptions, FIRST_PORT};
 use crate::error::Error;
-use crate::location::{BadLocation, Location};
+use crate::location::Location;
 use crate::membership::Tags;
 use crate::node::Node;
 use crate::retry::until_resolved;
@@ -176,7 +177,7 @@ impl NodeOptions {
     /// # Errors
     /// As for [`TlsOptions::identity`]; or [`Error::Usage`] if options contradict each other.
     pub fn bind_options(&self, ports: u16) -> Result<BindOptions, Error> {
-        let has_peers = !self.peers.is_empty() && std::env::var_os(PEERS).is_none();
+        let has_peers = !self.peers.is_empty() && !is_set(PEERS);
         if self.bootstrap && has_peers {
             let message = "--bootstrap starts a network of its own: give no --host";
             return Err(Error::Usage(message.into()));
@@ -252,15 +253,21 @@ impl NodeOptions {
 }
 
 /// Reads a peer, which may lack its port.
-fn peer(text: &str) -> Result<Location, BadLocation> {
+fn peer(text: &str) -> Result<Location, Error> {
+    let text = text.trim();
+    if text.is_empty() {
+        return Err(Error::Usage(
+            "a peer is missing; put a list with spaces in quotes, as in -h 'A, B'".into(),
+        ));
+    }
     let bare = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
     let bare = bare.unwrap_or(text);
     if !bare.contains(':') || bare.parse::<IpAddr>().is_ok() {
-        return Location::new(bare, FIRST_PORT);
+        return Ok(Location::new(bare, FIRST_PORT)?);
     }
-    text.parse()
+    Ok(text.parse()?)
 }
 
 /// Reads where to listen: an address and a port, or a port.

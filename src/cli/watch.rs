@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use console::Term;
@@ -96,16 +97,19 @@ pub fn watch(
     let terminal = Terminal::open();
     let mut rates = VecDeque::new();
     let mut before: Option<(Instant, u64)> = None;
+    let mut shown_at = None;
     loop {
-        let mut view = look(&nodes[0]);
-        for _ in 1..nodes.len() {
-            if view.as_ref().is_err_and(Error::is_unreachable) {
-                nodes.rotate_left(1);
-                view = look(&nodes[0]);
+        let view = telling_age(shown_at, terminal.is_some(), || {
+            let mut view = look(&nodes[0]);
+            for _ in 1..nodes.len() {
+                if view.as_ref().is_err_and(Error::is_unreachable) {
+                    nodes.rotate_left(1);
+                    view = look(&nodes[0]);
+                }
             }
-        }
-        let view = view?;
-        let now = Instant::now();
+            view
+        })?;
+        let now = *shown_at.insert(Instant::now());
         if let (Some((at, last)), Some(calls)) = (before, view.calls) {
             rates.push_back(calls.saturating_sub(last) as f64 / (now - at).as_secs_f64());
             rates.drain(..rates.len().saturating_sub(RATES));
@@ -129,6 +133,42 @@ pub fn watch(
             std::thread::sleep(Duration::from_millis(PAUSE.into()));
         }
     }
+}
+
+/// Runs `look`. While that takes longer than the pause, says once a second how old the last view is: in the last
+/// line of a terminal, or in the log.
+fn telling_age(
+    shown_at: Option<Instant>,
+    is_terminal: bool,
+    look: impl FnOnce() -> Result<View, Error>,
+) -> Result<View, Error> {
+    let Some(shown_at) = shown_at else {
+        return look();
+    };
+    std::thread::scope(|scope| {
+        let (_looking, ended) = channel::<()>();
+        let tell = move || {
+            while ended.recv_timeout(Duration::from_millis(PAUSE.into()))
+                == Err(RecvTimeoutError::Timeout)
+            {
+                let age = shown_at.elapsed().as_secs();
+                let note = format!("this status is {age} s old: waiting for an answer");
+                match is_terminal {
+                    // If this fails, so does the next view.
+                    true => drop(print_parts(&[
+                        b"\r\x1b[7m",
+                        note.as_bytes(),
+                        b"\x1b[m\x1b[K",
+                    ])),
+                    false => ::log::warn!("{note}"),
+                }
+            }
+        };
+        std::thread::Builder::new()
+            .spawn_scoped(scope, tell)
+            .map_err(Error::Io)?;
+        look()
+    })
 }
 
 /// The lines that fit on a screen: the first ones, and the last ones.

@@ -65,6 +65,10 @@ struct Options {
     #[arg(long, conflicts_with_all = ["key", "leave", "watch"])]
     follow: bool,
 
+    /// With --follow, begin with so many of the events that the node has seen before
+    #[arg(long, value_name = "N", default_value_t = 10, requires = "follow")]
+    last: u32,
+
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -93,7 +97,8 @@ pub fn main() -> ExitCode {
         };
         if options.follow {
             cli::end_with_success();
-            let mut follower = Follower::new(dialer, nodes);
+            cli::end_with_reader()?;
+            let mut follower = Follower::new(dialer, nodes).with_last(options.last);
             loop {
                 let seen = follower.next_seen()?;
                 let line = |seen: &Seen| match options.json {

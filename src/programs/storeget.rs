@@ -66,15 +66,17 @@ pub fn main() -> ExitCode {
                 // A closed stderr is not an error.
                 let _ = io::stderr().write_all(trace.as_bytes());
             }
-            if read.value.is_none() {
-                status = cli::status_of_key(key, false);
-            }
+            let is_missing = read.value.is_none();
             let output = if options.json {
                 json(key, &read).to_string().into_bytes()
             } else {
                 read.value.unwrap_or_default()
             };
             cli::print(&[&output, if options.raw { b"" } else { b"\n" }])?;
+            // After the line: another thread writes the log, so before it their order would vary.
+            if is_missing {
+                status = cli::status_of_key(key, false);
+            }
         }
         Ok(status)
     })

@@ -68,8 +68,18 @@ pub fn main() -> ExitCode {
     })
 }
 
-fn duration(text: &str) -> Result<Duration, jiff::Error> {
-    let span: Span = text.parse()?;
-    let days = SpanRelativeTo::days_are_24_hours();
-    span.to_duration(days)?.try_into()
+fn duration(text: &str) -> Result<Duration, String> {
+    if text.parse::<u64>().is_ok() {
+        return Err(format!(
+            "a time needs a unit, as in {text}s, {text}m, {text}h or {text}d"
+        ));
+    }
+    let span: Span = text
+        .parse()
+        .or(Err("give a time such as 90s, 10m, 1h30m or 7d"))?;
+    let time = span.to_duration(SpanRelativeTo::days_are_24_hours());
+    let time = time.or(Err(
+        "months and years differ in length: give days, as in 30d or 365d",
+    ))?;
+    Ok(time.try_into().or(Err("the time is negative"))?)
 }

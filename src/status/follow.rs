@@ -26,6 +26,8 @@ pub struct Follower {
     nodes: Vec<Location>,
     /// The number of the last event that was seen. None at first.
     last: Option<i64>,
+    /// How many events from before the start are wanted.
+    past: u32,
 }
 
 /// What a follower has seen.
@@ -46,7 +48,14 @@ impl Follower {
             dialer,
             nodes,
             last: None,
+            past: 0,
         }
+    }
+
+    /// Begins with up to so many of the events that the node has seen before.
+    #[must_use]
+    pub fn with_last(self, past: u32) -> Follower {
+        Follower { past, ..self }
     }
 
     /// What has been seen since the last time, in order. Blocks until there is something, or for
@@ -57,8 +66,7 @@ impl Follower {
     pub fn next_seen(&mut self) -> Result<Vec<Seen>, Error> {
         let node = self.nodes[0].clone();
         let Some(last) = self.last else {
-            self.ask(&node, -1)?;
-            return Ok(vec![Seen::Follows(node, None)]);
+            return self.begin(node);
         };
         match self.ask(&node, last) {
             Ok(reply) => {
@@ -78,6 +86,23 @@ impl Follower {
                 Ok(vec![Seen::Follows(self.nodes[0].clone(), Some(node))])
             }
         }
+    }
+
+    fn begin(&mut self, node: Location) -> Result<Vec<Seen>, Error> {
+        let mut seen = vec![Seen::Follows(node.clone(), None)];
+        let last = self.ask(&node, -1)?.last.unwrap_or(0);
+        if last > 0 && self.past > 0 {
+            let reply = self.ask(&node, (last - i64::from(self.past)).max(0))?;
+            // Later ones are asked for again: only they are news about the nodes.
+            self.last = Some(last);
+            let past = reply
+                .events
+                .into_iter()
+                .flatten()
+                .filter(|event| event.sequence <= Some(last));
+            seen.extend(past.map(|event| Seen::Event(node.clone(), event)));
+        }
+        Ok(seen)
     }
 
     /// A node that joins can be followed too, and one that is gone cannot.

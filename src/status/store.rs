@@ -15,6 +15,7 @@ use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
 use crate::status::{PARALLEL, call};
 use crate::store::placement::{zone_of, zones};
+use crate::store::table::COUNTED;
 use crate::store::types::unix_millis;
 use crate::sys::thread;
 
@@ -145,9 +146,23 @@ impl StoreStatus {
         self.nodes.iter().flat_map(names).collect()
     }
 
-    /// The keys in the store.
+    /// The keys in the store, perhaps [estimated](StoreStatus::are_keys_estimated).
     pub fn keys(&self) -> u64 {
-        self.sum(|stats| stats.primary_keys)
+        match self.has_each_all_keys() {
+            true => self.copies() / self.copies_of_each().max(1),
+            false => self.sum(|stats| stats.primary_keys),
+        }
+    }
+
+    /// Is the number of keys an estimate? A node with many keys does not count those whose primary it is, and
+    /// while keys move, a primary may lack some.
+    pub fn are_keys_estimated(&self) -> bool {
+        let has_many = self.stats().any(|stats| stats.keys > Some(COUNTED as i64));
+        !self.is_whole() || has_many && !self.has_each_all_keys()
+    }
+
+    fn has_each_all_keys(&self) -> bool {
+        self.is_whole() && self.nodes.len() as u64 == self.copies_of_each()
     }
 
     /// The copies of keys on all nodes.

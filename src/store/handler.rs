@@ -403,7 +403,10 @@ impl StoreSyncHandler for StoreHandler {
         // Otherwise a node could seem settled that has not taken over a change of its ring.
         self.wait_for_members(MEMBERS_TIMEOUT);
         let routing = self.routing().clone();
-        let table = &self.table;
+        // A node that waits for other members has its keys in the table that it read from disk.
+        let recovered = self.recovered.load_full();
+        let recovered = recovered.filter(|_| !routing.missing().is_empty());
+        let table = recovered.as_ref().unwrap_or(&self.table);
         let silent = self.node.silent();
         let silent_for = silent.iter().map(|(_, age)| *age).max();
         Ok(wire::NodeStats {

@@ -312,3 +312,19 @@ fn locationstatus_follows_another_node_when_the_one_it_follows_dies() {
     json.prints("a leave", |line| is(line, "left", "location", leaves.at()));
     assert_eq!((json.end(), text.end()), (Some(0), Some(0)));
 }
+
+#[test]
+fn following_begins_with_the_last_events_and_ends_with_its_reader() {
+    let nodes = start_network(2);
+    let added = format!("added {}", nodes[1].at());
+    nodes[0].wait_for(&added);
+    let mut child = Command::new(program("locationstatus"))
+        .args(["-h", nodes[0].at(), "--follow", "--timeout", "30"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let has_past = lines.any(|line| line.unwrap().ends_with(&added));
+    drop(lines);
+    assert_eq!((has_past, child.wait().unwrap().code()), (true, Some(0)));
+}

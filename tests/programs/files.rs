@@ -1,67 +1,13 @@
 //! Do the programs take files as people have them, and what other programs print?
 
-use std::fs;
 use std::io::Write;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tempfile::TempDir;
 
 use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
-
-/// A shell in an empty folder, with the programs and a store of one node.
-struct Shell {
-    node: NodeProcess,
-    folder: TempDir,
-}
-
-impl Shell {
-    fn new() -> Shell {
-        Shell {
-            node: NodeProcess::start_bootstrap("storeserver"),
-            folder: tempfile::tempdir().unwrap(),
-        }
-    }
-
-    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
-        fs::write(self.folder.path().join(name), bytes).unwrap();
-    }
-
-    /// Stdout and stderr of a line that ends with this status.
-    #[track_caller]
-    fn run(&self, status: i32, line: &str) -> (String, String) {
-        let programs = Path::new(program("storeload")).parent().unwrap().display();
-        let output = Command::new("sh")
-            .args(["-ec", line])
-            .env(
-                "PATH",
-                format!("{programs}:{}", std::env::var("PATH").unwrap()),
-            )
-            .env("THRIFTY_PEER", self.node.at())
-            .current_dir(&self.folder)
-            .output()
-            .unwrap();
-        let (code, stderr) = ended(&output);
-        assert_eq!(code, Some(status), "{line}: {stderr}");
-        (String::from_utf8(output.stdout).unwrap(), stderr)
-    }
-
-    #[track_caller]
-    fn says(&self, status: i32, line: &str, words: &str) {
-        let (_, stderr) = self.run(status, line);
-        assert!(stderr.contains(words), "{line}: {stderr}");
-    }
-
-    /// The sorted dump of the store, which is empty afterwards. Times are rounded: a load moves them by the
-    /// time that its call takes.
-    fn take(&self) -> String {
-        let dump = "storedump | LC_ALL=C sort | sed -E 's/(expires=.*).{6}$/\\1500000/'";
-        self.run(0, &format!("{dump}; storedel --prefix '' --yes >&2"))
-            .0
-    }
-}
+use crate::shell::Shell;
 
 /// Keys and values that some format could get wrong, sorted.
 const AWKWARD: &str = "\t\n \t \n\"q\"\t\"a,b\"\n\\xfe\t\\x00\\xff\n\\xff\tx\texpires=9000000500000\n\

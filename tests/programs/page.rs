@@ -279,4 +279,15 @@ fn the_page_of_a_location_network_shows_its_members() {
         2
     );
     browser.check(&first);
+    // As behind a proxy.
+    for (page, asked) in [("/one/", "/one/status.json"), ("/two", "/two/status.json")] {
+        browser.eval(&format!(
+            "history.replaceState(null, '', '{page}'); fetch = async url => {{ document.asked = url; }}; 0"
+        ));
+        browser.sees(
+            &format!("document.asked === location.origin + '{asked}'"),
+            Instant::now(),
+            SOON,
+        );
+    }
 }

@@ -222,3 +222,12 @@ fn keys_with_a_prefix_are_deleted_only_after_a_yes() {
         assert_eq!(store.get(b"tmp:1").unwrap().is_none(), is_deleted);
     }
 }
+
+#[test]
+fn a_watched_status_says_that_it_is_old_while_the_node_hangs() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let shown = OnTerminal::start("storestatus", &["-h", node.at(), "--watch"]);
+    shown.wait_for("settled");
+    node.signal("STOP");
+    shown.wait_for(" s old: waiting for an answer");
+}

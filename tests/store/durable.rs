@@ -372,7 +372,8 @@ fn a_network_waits_for_the_members_without_which_keys_may_be_missing() {
     let status = run("storestatus", &["-h", stores.node(0).at()]);
     let table = String::from_utf8_lossy(&status.stdout);
     let waiting = table.lines().filter(|line| line.contains("  waiting  "));
-    assert_eq!(waiting.count(), 2, "{table}");
+    let with_keys = waiting.filter(|line| line.split_whitespace().nth(4) != Some("0"));
+    assert_eq!(with_keys.count(), 2, "{table}");
     let verdict = table.lines().last().unwrap();
     assert!(
         verdict.starts_with("waiting to start again from the disks: start 127.0.0.1:")

@@ -44,6 +44,12 @@ pub(crate) fn certificate_problem(error: &CertificateError) -> String {
         InvalidPurpose | InvalidPurposeContext { .. } => "is not for this use: a node's must \
             allow server and client authentication, a client's client authentication"
             .into(),
+        // rustls has no variant for it, and does not export the type of the cause.
+        CertificateError::Other(cause) if cause.to_string() == "UnsupportedCertVersion" => {
+            "is of X.509 version 1, and version 3 is needed: issue it with an extension, as by \
+             `openssl x509 -req -extfile`"
+                .into()
+        }
         other => format!("was rejected: {other}"),
     }
 }

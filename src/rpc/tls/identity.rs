@@ -94,16 +94,22 @@ impl Identity {
             peers: clients.clone(),
             checked_at: Mutex::new(Instant::now()),
         };
-        own.warn_of_problems();
         let nodes = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build();
         let nodes = AnyNodeOfCa(nodes.map_err(|e| unusable(authority, e))?);
         let is_client_only = nodes.is_client_certificate(&chain);
-        let mismatch = |e| unusable(key, format!("for {}: {e}", certificate.display()));
+        let mismatch = |e| match e {
+            rustls::Error::InvalidCertificate(e) => {
+                unusable(certificate, format!("it {}", certificate_problem(&e)))
+            }
+            e => unusable(key, format!("for {}: {e}", certificate.display())),
+        };
         let server = server_config(&provider, clients, chain.clone(), private.clone_key());
         let client = client_config(&provider, nodes, chain, private);
+        let (client, server) = (client.map_err(mismatch)?, server.map_err(mismatch)?);
+        own.warn_of_problems();
         Ok(Identity {
-            client: Arc::new(client.map_err(mismatch)?),
-            server: Arc::new(server.map_err(mismatch)?),
+            client: Arc::new(client),
+            server: Arc::new(server),
             own: Arc::new(own),
             is_client_only,
         })

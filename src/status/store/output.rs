@@ -53,6 +53,7 @@ impl StoreStatus {
             "safe": self.is_safe(),
             "safe_deaths": self.safe_deaths(),
             "keys": self.keys(),
+            "keys_estimated": self.are_keys_estimated(),
             "copies": self.copies(),
             "expected_copies": self.expected_copies(),
             "zones": self.zones_of_each(),
@@ -312,6 +313,17 @@ mod tests {
         let silent = status(vec![node(1, SETTLED, 200), silent(2, false)]);
         assert_eq!(silent.verdict(), "degraded: no answer from 1 of 2 nodes");
         assert!(!silent.is_settled());
+    }
+
+    #[test]
+    fn the_number_of_keys_is_exact_or_marked_as_an_estimate() {
+        let of =
+            |nodes, phase, keys| status((1..=nodes).map(|port| node(port, phase, keys)).collect());
+        let full = of(2, Phase::SETTLED, 60_001);
+        assert_eq!((full.keys(), full.are_keys_estimated()), (60_001, false));
+        assert!(!of(3, Phase::SETTLED, 200).are_keys_estimated());
+        assert!(of(3, Phase::DRAINED, 200).are_keys_estimated());
+        assert_eq!(of(3, Phase::SETTLED, 60_001).json()["keys_estimated"], true);
     }
 
     #[test]

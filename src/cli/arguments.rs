@@ -1,0 +1,94 @@
+//! Parses the command line and the environment, and says which of the two a bad value came from.
+
+use std::env::{args_os, var_os};
+use std::ffi::{OsStr, OsString};
+use std::net::{IpAddr, SocketAddr};
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command};
+
+/// The options of this process. Ends it if they are wrong, or ask for help.
+pub(super) fn parse(command: Command) -> ArgMatches {
+    let arguments = join_peers(args_os(), command.get_positionals().next().is_some());
+    // `NAME=` is how an environment file or a container leaves a variable unset.
+    let mut command = command.mut_args(|option| match option.get_env() {
+        Some(name) if !is_set(name) => option.env(None),
+        _ => option,
+    });
+    let parsed = command.try_get_matches_from_mut(&arguments);
+    parsed.unwrap_or_else(|mut error| {
+        if let Some(tip) = tip(&error, command, &arguments) {
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(vec![tip.into()]),
+            );
+        }
+        error.exit()
+    })
+}
+
+/// Has the variable a value that is not empty?
+pub(super) fn is_set(variable: impl AsRef<OsStr>) -> bool {
+    var_os(variable).is_some_and(|value| !value.is_empty())
+}
+
+/// For the end of a message that quotes the value of a variable: the name of that. Otherwise nothing.
+pub(super) fn variable_in(message: &str, command: &Command, matches: &ArgMatches) -> String {
+    let is_quoted = |option: &&Arg| {
+        let id = option.get_id().as_str();
+        let mut values = matches.get_raw(id).into_iter().flatten();
+        matches.value_source(id) == Some(ValueSource::EnvVariable)
+            && values.any(|value| message.contains(value.to_string_lossy().trim()))
+    };
+    let variable = command
+        .get_arguments()
+        .find(is_quoted)
+        .and_then(Arg::get_env);
+    variable.map_or(String::new(), |name| format!(" (from {})", name.display()))
+}
+
+fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<String> {
+    let shown = error.get(ContextKind::InvalidArg)?.to_string();
+    let option = command
+        .get_arguments()
+        .find(|option| option.to_string() == shown)?;
+    if error.kind() == ErrorKind::InvalidValue && option.get_short() == Some('h') {
+        return Some("-h names a peer; for help, give --help".into());
+    }
+    let variable = option.get_env()?.display().to_string();
+    let without = command
+        .mut_args(|option| option.env(None))
+        .try_get_matches_from(arguments);
+    let is_typed = without.is_err_and(|other| other.kind() == error.kind());
+    (!is_typed).then(|| format!("this value is from {variable}"))
+}
+
+/// Joins what the shell has split in `-h A, B`. If the program `takes_words`, only an IP address or `localhost`
+/// is joined: after `-h $A,$UNSET` a prefix must not become a peer, and all keys be listed instead.
+fn join_peers(arguments: impl Iterator<Item = OsString>, takes_words: bool) -> Vec<OsString> {
+    let is_peer = |word: &str| {
+        let first = word.split(',').next().unwrap_or_default();
+        let is_address = first.parse::<IpAddr>().is_ok() || first.parse::<SocketAddr>().is_ok();
+        is_address
+            || first.split(':').next() == Some("localhost")
+            || !takes_words && !word.starts_with('-')
+    };
+    let (mut joined, mut are_options) = (Vec::<OsString>::new(), true);
+    for argument in arguments {
+        are_options &= argument != "--";
+        if let [.., option, list] = &mut joined[..]
+            && are_options
+            && list.as_encoded_bytes().ends_with(b",")
+            && (option == "-h"
+                || option == "--host"
+                || list.as_encoded_bytes().starts_with(b"--host="))
+            && argument.to_str().is_some_and(is_peer)
+        {
+            list.push(argument);
+        } else {
+            joined.push(argument);
+        }
+    }
+    joined
+}

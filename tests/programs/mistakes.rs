@@ -1,0 +1,60 @@
+//! Are small mistakes in options and variables forgiven, or named?
+
+use crate::common::NodeProcess;
+use crate::shell::Shell;
+
+#[test]
+fn an_empty_variable_is_unset_and_a_wrong_one_is_named() {
+    let shell = Shell::new();
+    let no_store = NodeProcess::start_bootstrap("location");
+    shell.run(
+        0,
+        "THRIFTY_TLS_CERT= THRIFTY_TLS_KEY= THRIFTY_TLS_CA= storelist",
+    );
+    shell.run(0, "THRIFTY_PEER= storeload --check");
+    shell.says(
+        2,
+        "THRIFTY_TLS_CERT=no.pem storelist --tls-key k --tls-ca c",
+        "from THRIFTY_TLS_CERT",
+    );
+    for (status, peer) in [(2, "a:b"), (3, no_store.at())] {
+        shell.says(
+            status,
+            &format!("THRIFTY_PEER={peer} storelist"),
+            "from THRIFTY_PEER",
+        );
+        let (_, typed) = shell.run(status, &format!("storelist -h {peer}"));
+        assert!(!typed.contains("THRIFTY"), "{typed}");
+    }
+}
+
+#[test]
+fn peers_may_have_spaces_between_them_but_a_prefix_never_becomes_one() {
+    let shell = Shell::new();
+    shell.run(0, "storeload --check -h 'one, two:9901'");
+    shell.run(0, "storeload --check -h one, $THRIFTY_PEER /dev/null");
+    shell.says(2, "storelist -h $THRIFTY_PEER, tmp", "in quotes");
+    shell.says(2, "storelist -h", "for help, give --help");
+}
+
+#[test]
+fn a_wrong_time_to_live_gets_an_example() {
+    let shell = Shell::new();
+    for (time, words) in [
+        ("10", "as in 10s"),
+        ("1y", "365d"),
+        ("soon", "such as 90s"),
+        ("-1s", "is negative"),
+    ] {
+        shell.says(2, &format!("storeput --ttl={time} a 1"), words);
+    }
+}
+
+#[test]
+fn a_certificate_of_version_1_is_named_as_the_cause() {
+    let shell = Shell::new();
+    shell.write("key", rcgen::KeyPair::generate().unwrap().serialize_pem());
+    shell.write("old", include_bytes!("../data/version_1.crt"));
+    let line = "storelist --tls-cert old --tls-key key --tls-ca old";
+    shell.says(2, line, "old cannot be used: it is of X.509 version 1");
+}
