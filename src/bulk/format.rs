@@ -27,6 +27,8 @@ pub(crate) struct ReadOptions {
     pub skip_lines: u64,
     /// Spaces around fields without quotes are removed.
     pub trims: bool,
+    /// Rows may have more or fewer fields than the table has columns.
+    pub is_ragged: bool,
     /// Names, or numbers from 1: none, that of the key, or those of the key and the value.
     pub columns: Vec<String>,
     /// The value is an object of all columns but the key's.

@@ -32,6 +32,11 @@ fn options_choose_columns_and_decide_what_is_ambiguous() {
             "--columns id --rest-as-json",
             "7\t{\"n\":1.50,\"s\":\"x\"}\n",
         ),
+        (
+            b"k,v,w\na,1\nb,2,3,4\n",
+            "--columns k,v --ragged",
+            "a\t1\nb\t2\n",
+        ),
         (b"a;1,5\n", "--separator ';'", "a\t1,5\n"),
         (
             b"a\t\"C:\\temp\"\r\n",

@@ -34,7 +34,7 @@ fn every_form_of_a_table_has_the_same_pairs_in_any_encoding_with_any_line_ends()
         "a\t1\t\nb\tx y\t\nc\té\t",
         "a\t1\nb\tx y\nc\té\n\t\n\t\n",
         "\"a\"\t\"1\"\n\"b\"\t\"x y\"\n\"c\"\t\"é\"\n",
-        "# Exported: today\na\t1\nb\tx y\nc\té\n",
+        "# Exported\n#\n# by me, today\na\t1\nb\tx y\nc\té\n",
         "Report\t\n\t\nKey\tValue\na\t1\nb\tx y\nc\té\n",
         "a,1\nb,x y\nc,é\n",
         "sep=;\na;1\nb;x y\nc;é\n;\n",
@@ -156,6 +156,23 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
     ] {
         let error = read(file, &ReadOptions::default()).expect_err(cause);
         assert!(error.contains(cause), "{}: {error}", file.escape_ascii());
+    }
+}
+
+#[test]
+fn a_doubtful_file_in_the_format_of_a_dump_is_read_as_one_with_a_warning() {
+    for (file, option) in [
+        (&b"name\tcity\nAda\tRome\n"[..], "--header"),
+        (b"Obst\tPreis\na\t1\nb\t2\nc\t3\n", "--header"),
+        (b"Values\t\na\t1\n", "--skip-lines 1"),
+        (b"a\t\"5\"\" nail\"\n", "--format csv"),
+        (b"a\tcaf\xe9\n", "--encoding"),
+    ] {
+        let pairs = Pairs::open(file, &ReadOptions::default(), 100).unwrap();
+        assert!(
+            pairs.is_like_dump() && pairs.warnings.concat().contains(option),
+            "{option}"
+        );
     }
 }
 

@@ -36,7 +36,7 @@ impl Columns {
 
     /// The columns that are asked for, or the obvious ones. Otherwise what to ask for.
     pub fn of(top: &Top<'_>, options: &ReadOptions) -> Result<Columns, String> {
-        let names = names_of(top);
+        let names = names_of(top, options.is_ragged);
         let all = match top.header {
             Some(_) => format!("the columns {names:?}").replace(['[', ']'], ""),
             None => format!("{} and no header", counted(names.len(), "column")),
@@ -74,6 +74,14 @@ impl Columns {
         Ok(Columns { names, key, values })
     }
 
+    /// The fields that a row must have at least for its key and its value.
+    pub fn needed(&self) -> usize {
+        match self.values {
+            Values::Column(at) => self.key.max(at) + 1,
+            Values::Rest | Values::Dumped => self.key + 1,
+        }
+    }
+
     pub fn describe(&self) -> String {
         let name = |at: usize| self.names[at].escape_debug();
         let values = match self.values {
@@ -88,10 +96,11 @@ impl Columns {
     }
 }
 
-fn names_of(top: &Top<'_>) -> Vec<String> {
+fn names_of(top: &Top<'_>, is_ragged: bool) -> Vec<String> {
     let mut lengths = Vec::from_iter(top.data.iter().map(Row::len).filter(|length| *length > 1));
     lengths.sort_unstable();
     let usual = lengths.get(lengths.len().saturating_sub(1) / 2).copied();
+    let usual = if is_ragged { lengths.pop() } else { usual };
     let length = top.header.map(Row::len).or(usual).unwrap_or(0);
     // A separator at the end of each row makes no column.
     let filled = top.data.iter().chain(top.header).map(Row::filled).max();

@@ -112,7 +112,8 @@ fn separator_of(sample: &Sample) -> Result<Option<u8>, String> {
         return Ok(Some(b','));
     }
     let mut found = SEPARATORS.map(|(separator, _)| {
-        let rows = quoted_rows(sample, separator);
+        let mut rows = quoted_rows(sample, separator);
+        rows.retain(|row| !matches!(row.field(0), [b'#', b' ', ..] | b"#"));
         // Between tabs a quote may be an ordinary character.
         let is_split = |row: &&Row| row.len() > 1 && (row.fault.is_none() || separator == b'\t');
         let percent = rows.iter().filter(is_split).count() * 100 / rows.len().max(1);

@@ -26,17 +26,17 @@ impl<'a> Top<'a> {
         options: &ReadOptions,
         warnings: &mut Vec<String>,
     ) -> Result<Top<'a>, String> {
-        if let Some(at) = header_of(rows, origin, options) {
+        let data = if origin == Origin::Other {
+            &rows[comments(rows)..]
+        } else {
+            rows
+        };
+        if let Some(at) = header_of(data, origin, options) {
             return Ok(Top {
-                header: Some(&rows[at]),
-                data: &rows[at + 1..],
+                header: Some(&data[at]),
+                data: &data[at + 1..],
             });
         }
-        // A file of nothing but comments may be what is left of a dump.
-        let first = rows
-            .iter()
-            .position(|row| origin != Origin::Other || !is_comment(row));
-        let data = &rows[first.unwrap_or(0)..];
         if options.has_header.is_none() && origin != Origin::Dump {
             match doubt_of(data, origin) {
                 Some((doubt, true)) if data[0].filled() > 2 && options.columns.is_empty() => {
@@ -121,7 +121,15 @@ fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
             format!("line {line} may be a title (--skip-lines {above}) or a pair (--no-header)");
         return Some((doubt, is_other || is_set_off && origin == Origin::Script));
     }
-    let is_unlike = is_other && first.filled() > 1 && is_unlike(first, &rows[1..]);
+    let is_unlike = match origin {
+        Origin::Other => first.filled() > 1 && is_unlike(first, &rows[1..]),
+        Origin::Script => {
+            rows.len() > 3
+                && !first.fields().any(has_digit)
+                && rows[1..].iter().all(|row| row.fields().any(is_number))
+        }
+        Origin::Dump | Origin::ShortDump => false,
+    };
     let doubt = format!("line {line} may be a header (--header) or a pair (--no-header)");
     (has_common_names(first) || is_unlike).then_some((doubt, is_other))
 }
@@ -129,7 +137,6 @@ fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
 /// Could the first row name the columns of the others?
 fn is_unlike(first: &Row, others: &[Row]) -> bool {
     let is_capital = |field: &[u8]| field.first().is_some_and(u8::is_ascii_uppercase);
-    let is_number = |field: &[u8]| has_digit(field) && !field.iter().any(u8::is_ascii_alphabetic);
     let differs = |at: &usize| {
         let below = || {
             others
@@ -153,6 +160,10 @@ fn has_digit(field: &[u8]) -> bool {
     field.iter().any(u8::is_ascii_digit)
 }
 
+fn is_number(field: &[u8]) -> bool {
+    has_digit(field) && !field.iter().any(u8::is_ascii_alphabetic)
+}
+
 fn has_common_names(row: &Row) -> bool {
     row.filled() > 1 && row.fields().take(row.filled()).all(is_common_name)
 }
@@ -174,8 +185,24 @@ fn is_title(row: &Row) -> bool {
     row.filled() <= 1 || row.field(0).starts_with(b"# ")
 }
 
-/// Is it a line that cannot be meant as a pair?
-fn is_comment(row: &Row) -> bool {
-    row.len() == 1 && row.field(0).starts_with(b"# ")
-        || row.filled() == 1 && row.line == 1 && row.field(0) == b"sep="
+/// How many rows at the top are comments. The first one cannot be meant as a pair.
+fn comments(rows: &[Row]) -> usize {
+    if rows
+        .first()
+        .is_some_and(|row| row.filled() == 1 && row.field(0) == b"sep=")
+    {
+        return 1;
+    }
+    let block = &rows[..rows
+        .iter()
+        .take_while(|row| row.field(0).starts_with(b"#"))
+        .count()];
+    let is_comment =
+        |row: &Row| block[0].len() == 1 && (row.len() == 1 || row.field(0).starts_with(b"# "));
+    let count = block
+        .iter()
+        .rposition(is_comment)
+        .map_or(0, |last| last + 1);
+    // A file of nothing but comments may be what is left of a dump.
+    if count < rows.len() { count } else { 0 }
 }

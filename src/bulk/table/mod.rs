@@ -16,7 +16,6 @@ use super::format::{Pair, Parsed, ReadOptions, expiry};
 use super::json::{from_hex, object_of, quoted};
 use super::lines::{Lines, NOT_UTF8, Sample};
 use super::tsv::{BYTE_ORDER_MARK, BadLine, unescape};
-use crate::plural::counted;
 use columns::{Columns, Values};
 use dialect::{Dialect, Quoting, ambiguity, name_of};
 use header::Top;
@@ -34,6 +33,8 @@ pub(super) struct Table {
     pub top: u64,
     /// A lone tab is the empty key with an empty value, not an empty row of a spreadsheet.
     has_empty_pair: bool,
+    /// The fields that a row needs, if rows may differ in length.
+    ragged: Option<usize>,
 }
 
 impl Table {
@@ -46,6 +47,7 @@ impl Table {
             header: None,
             top: 0,
             has_empty_pair: true,
+            ragged: None,
         }
     }
 
@@ -81,10 +83,21 @@ impl Table {
                 "spaces around fields are kept, as in line {line}: --trim removes them"
             ));
         }
+        let is_binary = |row: &&Row| row.fields().any(|field| str::from_utf8(field).is_err());
+        if let Some(Row { line, .. }) = top.data.iter().find(is_binary)
+            && dialect.quoting == Quoting::Escapes
+            && options.encoding.is_none()
+        {
+            warnings.push(format!(
+                "line {line} is not UTF-8, and is stored as it is: --encoding converts it"
+            ));
+        }
+        let columns = Columns::of(&top, options)?;
         Ok(Table {
             dialect,
             splitter: dialect.splitter(),
-            columns: Columns::of(&top, options)?,
+            ragged: options.is_ragged.then(|| columns.needed()),
+            columns,
             header: top.header.cloned(),
             top: rows[..rows.len() - top.data.len()]
                 .last()
@@ -153,6 +166,10 @@ impl Table {
             self.columns.names.len(),
             self.dialect.quoting == Quoting::Escapes,
         );
+        let fits = match self.ragged {
+            Some(needed) => row.len() >= needed,
+            None => row.len() >= width && row.filled() <= width,
+        };
         let is_header = |header: &Row| header.fields().eq(row.fields());
         Err(match row.fault {
             Some(fault) => fault.into(),
@@ -162,11 +179,16 @@ impl Table {
                     name_of(self.dialect.separator)
                 )
             }
-            _ if row.filled() > 2 && width == 2 && is_escaped => BadLine::SecondTab.to_string(),
-            _ if row.filled() > width || row.len() < width => {
+            _ if !fits && width == 2 && is_escaped => BadLine::SecondTab.to_string(),
+            _ if !fits => {
+                let hint = if self.ragged.is_none() {
+                    "; if that is meant, give --ragged"
+                } else {
+                    ""
+                };
                 format!(
-                    "there are {}, but the table has {width} columns",
-                    counted(row.len(), "field")
+                    "there are {} fields, but the table has {width} columns{hint}",
+                    row.len()
                 )
             }
             _ if row.field(0).starts_with(BYTE_ORDER_MARK) => BadLine::ByteOrderMark.to_string(),

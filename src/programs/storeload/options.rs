@@ -69,6 +69,10 @@ pub(super) struct Options {
     #[arg(long, help_heading = FILE)]
     trim: bool,
 
+    /// Accept rows with more or fewer fields than the others, if they have the key and the value
+    #[arg(long, help_heading = FILE)]
+    ragged: bool,
+
     /// The encoding, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = FILE)]
     encoding: Option<&'static Encoding>,
@@ -95,6 +99,7 @@ impl Options {
             has_header: (self.header || self.no_header).then_some(self.header),
             skip_lines: self.skip_lines.unwrap_or(0),
             trims: self.trim,
+            is_ragged: self.ragged,
             columns: self
                 .columns
                 .iter()
