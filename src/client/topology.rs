@@ -9,7 +9,7 @@ use crate::diststore as wire;
 use crate::location::Location;
 use crate::membership::networks_fit;
 use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::wire::MAX_LISTED_NODES;
+use crate::store::wire::node_ids;
 
 /// The most bytes of keys and values in one message, unless one pair is larger.
 pub const MAX_BATCH_SIZE: usize = 1024 * 1024;
@@ -111,11 +111,6 @@ impl Topology {
         &self.placement
     }
 
-    /// The placement that reads use, if it is another one.
-    pub fn read_placement(&self) -> Option<&Placement> {
-        self.read_placement.as_ref()
-    }
-
     /// All nodes that can be called, sorted; at least one.
     pub fn nodes(&self) -> &[Location] {
         &self.nodes
@@ -180,13 +175,6 @@ impl Topology {
             .filter(|node| self.placement.contains(node))
             .or_else(|| self.placement.primary(key))
     }
-}
-
-/// Decodes a list of processes. Leaves out what is malformed, or beyond the maximum.
-fn node_ids(nodes: Option<Vec<wire::NodeId>>) -> Vec<NodeId> {
-    let nodes = nodes.unwrap_or_default().into_iter();
-    let nodes = nodes.take(MAX_LISTED_NODES);
-    nodes.filter_map(|node| node.try_into().ok()).collect()
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::hash_ring::point;
 use crate::location::Location;
 use crate::node::Node;
-use crate::status::network::NetworkStatus;
+use crate::node::status::network::NetworkStatus;
 use metrics::Metrics;
 
 pub(crate) use server::HttpService;

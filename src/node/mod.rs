@@ -24,6 +24,7 @@ mod join;
 mod local_peers;
 mod log;
 mod shared;
+pub(crate) mod status;
 mod timekeeper;
 
 use std::sync::Arc;

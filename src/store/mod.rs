@@ -103,6 +103,7 @@ mod replicator;
 mod scan;
 mod split;
 pub mod split_losses;
+pub(crate) mod status;
 #[allow(clippy::module_inception)]
 pub mod store;
 mod sweeper;

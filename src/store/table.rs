@@ -38,7 +38,7 @@ pub(super) const SMALL_PAGE: usize = 128 * 1024;
 pub(super) const SCAN_LIMIT: usize = 50_000;
 
 /// The most keys that are counted one by one.
-pub(crate) const COUNTED: usize = 50_000;
+pub(super) const COUNTED: usize = 50_000;
 
 /// The points of each stripe that are looked at to estimate a larger number.
 const PROBES: usize = 64;

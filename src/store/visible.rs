@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value;
 
+use super::status::key::KeyStatus;
+use super::status::store::StoreStatus;
 use super::store::Store;
 use crate::error::Error;
 use crate::http::Source;
 use crate::http::metrics::Metrics;
 use crate::node::Node;
-use crate::status::key::KeyStatus;
-use crate::status::store::StoreStatus;
 use crate::sys::Mutex;
 
 /// A store as a source of what is shown.

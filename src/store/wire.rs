@@ -85,6 +85,13 @@ fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<NodeId>, DecodeError> {
     wire.into_iter().map(NodeId::try_from).collect()
 }
 
+/// Decodes a list of processes. Leaves out what is malformed, or beyond the maximum.
+pub(crate) fn node_ids(nodes: Option<Vec<wire::NodeId>>) -> Vec<NodeId> {
+    let nodes = nodes.unwrap_or_default().into_iter();
+    let nodes = nodes.take(MAX_LISTED_NODES);
+    nodes.filter_map(|node| node.try_into().ok()).collect()
+}
+
 /// The members of a placement.
 pub(super) fn members(placement: &Placement) -> Vec<wire::NodeId> {
     placement.members().map(Into::into).collect()

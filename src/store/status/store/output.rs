@@ -6,9 +6,9 @@ use serde_json::{Map, Value, json};
 use super::{NodeStatus, StoreStatus};
 use crate::diststore::{NodeStats, Phase, ServerStats};
 use crate::location::Location;
+use crate::node::status::table::{cell, percent, table};
 use crate::plural::counted;
 use crate::rpc::stats::close_counts;
-use crate::status::table::{cell, percent, table};
 
 /// The columns of the table, with their alignments.
 const HEADS: [&str; 10] = [

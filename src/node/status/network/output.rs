@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::{Agreement, MemberStatus, NetworkStatus};
 use crate::membership::Member;
+use crate::node::status::table::{cell, percent, table};
 use crate::plural::counted;
-use crate::status::table::{cell, percent, table};
 
 /// The most members named in the last line for one reason.
 const MAX_NAMED: usize = 5;

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::client::topology::Topology;
 use crate::diststore::{HeldCopy, TStoreSyncClient};
 use crate::error::Error;
 use crate::hash_ring::HashRing;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
+use crate::node::status::table::{cell, table};
+use crate::node::status::{PARALLEL, call};
 use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
-use crate::status::table::{cell, table};
-use crate::status::{PARALLEL, call};
-use crate::store::placement::{Key, NodeId};
+use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::wire::node_ids;
 use crate::sys::Instant;
 
 /// Where a key lies, and who holds it.
@@ -57,14 +57,13 @@ impl KeyStatus {
             let replicas = node.stats(false)?.replicas;
             Ok((node.topology()?, replicas, node.members()?.sender))
         })?;
-        let topology = Topology::from_wire(topology, &Topology::unknown(peer.clone()));
+        let [placement, for_reads] =
+            [topology.members, topology.read_members].map(|nodes| Placement::new(node_ids(nodes)));
         let (replicas, wanted) = (replicas.unwrap_or(1).max(1) as usize, Key::new(key));
-        let owners = topology.placement().owners(wanted, replicas);
+        let owners = placement.owners(wanted, replicas);
         let owners: Vec<Location> = owners.map(|node| node.location.clone()).collect();
-        let readers = topology.read_placement().into_iter();
-        let readers = readers.flat_map(|placement| placement.owners(wanted, replicas));
         let mut holders = owners.clone();
-        for NodeId { location, .. } in readers {
+        for NodeId { location, .. } in for_reads.owners(wanted, replicas) {
             if !holders.contains(location) {
                 holders.push(location.clone());
             }
@@ -80,7 +79,8 @@ impl KeyStatus {
         });
         let order = |copy: &CopyStatus| holders.iter().position(|node| *node == copy.location);
         copies.sort_by_key(order);
-        let nodes: BTreeSet<Location> = topology.nodes().iter().cloned().collect();
+        let nodes = placement.members().map(|node| node.location.clone());
+        let nodes: BTreeSet<Location> = nodes.collect();
         let ring: HashRing<Location> = nodes.into_iter().collect();
         Ok(KeyStatus {
             key: key.to_vec(),

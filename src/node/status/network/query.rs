@@ -15,9 +15,9 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Gossip, MemberTable};
+use crate::node::status::{PARALLEL, call};
 use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
-use crate::status::{PARALLEL, call};
 use crate::sys::thread;
 
 /// How many times members that were not known before are asked. In a network that is not
