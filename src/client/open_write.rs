@@ -55,14 +55,14 @@ pub(super) fn existed(
     sent: BTreeMap<&[u8], usize>,
     (results, until, mut failure): WriteResults,
 ) -> Result<BTreeMap<&[u8], bool>, Unwritten> {
-    let (mut has_value, mut refused, mut indexes) = (BTreeMap::new(), None, Vec::new());
+    let (mut has_value, mut refused, mut indexes) = (Vec::new(), None, Vec::new());
     for ((key, at), result) in sent.into_iter().zip(results) {
         match result {
             Some(Err(e)) if is_late(&e) => {
                 indexes.push(at);
                 failure = failure.or(Some(e));
             }
-            Some(Ok(outcome)) => drop(has_value.insert(key, outcome.existed)),
+            Some(Ok(outcome)) => has_value.push((key, outcome.existed)),
             Some(Err(e)) if refused.as_ref().is_none_or(|(first, _)| at < *first) => {
                 refused = Some((at, e));
             }
@@ -81,7 +81,7 @@ pub(super) fn existed(
             until,
             reason,
         })),
-        (None, None) => Ok(has_value),
+        (None, None) => Ok(BTreeMap::from_iter(has_value)),
     }
 }
 

@@ -214,13 +214,21 @@ impl RingClient {
     /// As for [`put`](RingClient::put); any of the writes may have taken effect.
     pub fn write_many(&self, writes: &[Mutation<'_>]) -> Result<Vec<bool>, Error> {
         let written = self.write_all(writes);
-        written.map_err(|unwritten| match unwritten {
+        let mut has_value = written.map_err(|unwritten| match unwritten {
             Unwritten::Refused(_, reason) | Unwritten::Late(Late { reason, .. }) => reason,
-        })
+        })?;
+        let before = writes
+            .iter()
+            .map(|(key, value)| has_value.insert(key.bytes, value.is_some()));
+        Ok(before.map(|before| before == Some(true)).collect())
     }
 
-    /// [`write_many`](RingClient::write_many) for a caller that goes on with what is left.
-    pub(crate) fn write_all(&self, writes: &[Mutation<'_>]) -> Result<Vec<bool>, Unwritten> {
+    /// [`write_many`](RingClient::write_many) for a caller that goes on with what is left. Returns for each
+    /// key whether it had a value.
+    pub(crate) fn write_all<'a>(
+        &self,
+        writes: &[Mutation<'a>],
+    ) -> Result<BTreeMap<&'a [u8], bool>, Unwritten> {
         let first = |reason| Unwritten::Refused(0, reason);
         writes
             .iter()
@@ -230,11 +238,7 @@ impl RingClient {
         let last: BTreeMap<&[u8], usize> = indexes.map(|(at, (key, _))| (key.bytes, at)).collect();
         let sent: Vec<Mutation<'_>> = last.values().map(|at| writes[*at].clone()).collect();
         let results = self.write_until_done(&sent, None).map_err(first)?;
-        let mut has_value = existed(last, results)?;
-        let before = writes
-            .iter()
-            .map(|(key, value)| has_value.insert(key.bytes, value.is_some()));
-        Ok(before.map(|before| before == Some(true)).collect())
+        existed(last, results)
     }
 
     /// Brings writes to their primaries until each is done or refused.
