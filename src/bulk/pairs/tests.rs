@@ -142,6 +142,10 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
         ),
         (b"key,value\na,caf\xe9\n", "line 2: this is not UTF-8"),
         (b"a\t1,2\nb 3,4\n", "line 2: there is no tab"),
+        (
+            "\n\u{feff}\na,1\nb,2\n".as_bytes(),
+            "line 2: there is no comma",
+        ),
         (b"a\t1\\x4", "cut off"),
         (b"\xff\xfea\0\t\0b\0\n\0c", "line 2: this is not UTF-16LE"),
         (&zipped[..zipped.len() - 1], "the gzip file is cut off"),

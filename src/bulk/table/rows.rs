@@ -80,7 +80,12 @@ pub(super) struct Splitter {
 
 impl Splitter {
     pub fn new(separator: u8, has_quotes: bool, trims: bool) -> Splitter {
-        let csv = has_quotes.then(|| Box::new(ReaderBuilder::new().delimiter(separator).build()));
+        let csv = has_quotes.then(|| {
+            let mut csv = ReaderBuilder::new().delimiter(separator).build();
+            // From its first input it would remove a byte-order mark, and take what is left for the end of the file.
+            csv.read_field(b"\n", &mut [0]);
+            Box::new(csv)
+        });
         Splitter {
             separator,
             trims,
