@@ -1,6 +1,7 @@
 //! Are small mistakes in options and variables forgiven, or named?
 
 use crate::common::NodeProcess;
+use crate::common::namespace::Namespace;
 use crate::shell::Shell;
 
 #[test]
@@ -57,4 +58,34 @@ fn a_certificate_of_version_1_is_named_as_the_cause() {
     shell.write("old", include_bytes!("../data/version_1.crt"));
     let line = "storelist --tls-cert old --tls-key key --tls-ca old";
     shell.says(2, line, "old cannot be used: it is of X.509 version 1");
+}
+
+#[test]
+fn the_script_of_a_network_runs_beside_another_one() {
+    let host = match Namespace::new("networks") {
+        Ok(host) => host,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let twice = r#"
+        unset THRIFTY_PEER
+        export TMPDIR=. PROGRAMS="${PATH%%:*}"
+        trap 'kill $ids; wait' EXIT
+        for output in one two; do
+            timeout 60 "$1/examples/network.sh" 1 >$output &
+            ids="$ids $!"
+            until grep -qs ctrl-C $output; do kill -0 $!; sleep 0.1; done
+        done
+        storedel -h 127.0.0.1:9900 A
+        storeget -h 127.0.0.1:9901 A
+        cat two"#;
+    let (shell, root) = (Shell::new(), env!("CARGO_MANIFEST_DIR"));
+    shell.write("twice", twice);
+    let (printed, _) = shell.run(
+        0,
+        &format!("ip netns exec {} sh -e twice '{root}'", host.name()),
+    );
+    assert!(
+        printed.contains("127.0.0.1:9901 is shown at http://127.0.0.1:9981/"),
+        "{printed}"
+    );
 }
