@@ -324,6 +324,8 @@ struct NodeStats {
     16: optional string program,
     /** Members that the node waits for, while the network starts again from its disks. */
     17: list<locator.Location> missing,
+    /** Why the node refuses values, if its disk is full. */
+    30: optional string full_disk,
 }
 
 /** Who holds which keys, for clients that call primaries themselves. */

@@ -2926,10 +2926,12 @@ pub struct NodeStats {
   pub program: Option<String>,
   /// Members that the node waits for, while the network starts again from its disks.
   pub missing: Option<Vec<locator::Location>>,
+  /// Why the node refuses values, if its disk is full.
+  pub full_disk: Option<String>,
 }
 
 impl NodeStats {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>> {
     NodeStats {
       keys: keys.into(),
       primary_keys: primary_keys.into(),
@@ -2948,6 +2950,7 @@ impl NodeStats {
       stops_on_split: stops_on_split.into(),
       program: program.into(),
       missing: missing.into(),
+      full_disk: full_disk.into(),
     }
   }
 }
@@ -2972,6 +2975,7 @@ impl TSerializable for NodeStats {
     let mut f_15: Option<bool> = None;
     let mut f_16: Option<String> = None;
     let mut f_17: Option<Vec<locator::Location>> = Some(Vec::new());
+    let mut f_30: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3065,6 +3069,10 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_17 = Some(val);
         },
+        30 => {
+          let val = i_prot.read_string()?;
+          f_30 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3090,6 +3098,7 @@ impl TSerializable for NodeStats {
       stops_on_split: f_15,
       program: f_16,
       missing: f_17,
+      full_disk: f_30,
     };
     Ok(ret)
   }
@@ -3193,6 +3202,11 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.full_disk {
+      o_prot.write_field_begin(&TFieldIdentifier::new("full_disk", TType::String, 30))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3218,6 +3232,7 @@ impl Default for NodeStats {
       stops_on_split: Some(false),
       program: Some("".to_owned()),
       missing: Some(Vec::new()),
+      full_disk: Some("".to_owned()),
     }
   }
 }

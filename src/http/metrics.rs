@@ -83,6 +83,7 @@ store_disk_syncs counter Syncs of the data directory
 store_disk_sync_seconds counter Time that syncs took
 store_disk_written_bytes counter Bytes of entries written to the data directory
 store_disk_waiting_bytes gauge Bytes of entries that wait to be written
+store_disk_reserve_bytes gauge Values are refused while fewer bytes than this are free
 store_disk_free_bytes gauge Free bytes of the file system of the data directory";
 
 /// Collects metrics.

@@ -42,6 +42,11 @@ pub trait Source: Send + Sync {
         true
     }
 
+    /// What keeps the service from a part of its work until an operator acts. It is not ready then.
+    fn alarm(&self) -> Option<String> {
+        None
+    }
+
     /// The status of the whole network, a JSON object.
     ///
     /// # Errors

@@ -122,7 +122,10 @@ impl HttpService {
             "/" => page(),
             "/livez" => Answer::new(OK, TEXT, "ok\n"),
             "/readyz" if is_ready(source) => Answer::new(OK, TEXT, "ready\n"),
-            "/readyz" => Answer::new(UNAVAILABLE, TEXT, "joining or leaving\n"),
+            "/readyz" => {
+                let why = source.alarm().unwrap_or("joining or leaving".into());
+                Answer::new(UNAVAILABLE, TEXT, why + "\n")
+            }
             "/metrics" => {
                 let format = metrics::Format::accepted(&request.accept);
                 Answer::new(OK, format.content_type(), metrics::encode(source, format))
@@ -175,7 +178,7 @@ fn here(source: &dyn Source) -> Value {
 fn is_ready(source: &dyn Source) -> bool {
     let node = source.node();
     let is_leaving = node.endpoint().shutdown().is_requested();
-    node.has_joined() && source.is_serving() && !is_leaving
+    node.has_joined() && source.is_serving() && !is_leaving && source.alarm().is_none()
 }
 
 fn page() -> Answer {

@@ -43,13 +43,14 @@ impl Store {
         entry
     }
 
-    /// The expirer's thread, until the store stops.
+    /// The expirer's thread, until the store stops. It also asks whether full disks have room again.
     pub(super) fn expire_loop(&self) {
         let mut cursor = Cursor::default();
         while !self.is_stopped() {
             let next = self.expire_part(&cursor);
             let next = next.inspect_err(|why| debug!("{why}"));
             cursor = next.ok().flatten().unwrap_or_default();
+            self.full_owners.refresh(&self.peers);
             self.rest(PAUSE);
         }
     }

@@ -425,6 +425,7 @@ impl StoreSyncHandler for StoreHandler {
             cut_links: Some(self.node.cut_links().iter().map(Into::into).collect()),
             is_stopped: Some(!self.has_quorum()),
             stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
+            full_disk: self.disk.full(),
             program: Some(env!("CARGO_PKG_VERSION").into()),
             missing: Some(
                 routing

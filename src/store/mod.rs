@@ -78,6 +78,7 @@ mod execution;
 mod expiry;
 mod fast_path;
 mod finisher;
+mod full_owners;
 pub mod handler;
 mod handoff;
 pub mod key_writes;

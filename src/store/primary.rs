@@ -247,7 +247,11 @@ impl Store {
         }
         let entries = writes.writes().iter().map(|write| &write.entry);
         let entries: Vec<_> = entries.map(|entry| (locked.key, entry)).collect();
-        if let Err(why) = self.check_room(&mut batch.used, entries.iter().copied()) {
+        let room = match entries.iter().all(|(_, entry)| entry.is_tombstone()) {
+            true => Ok(()),
+            false => self.full_owners.check(locked.key, &self.routing()),
+        };
+        if let Err(why) = room.and_then(|()| self.check_room(&mut batch.used, entries)) {
             for index in locked.indexes {
                 batch.replies[index] = self.refuse(locked.key, requests[index], &why);
             }
@@ -377,6 +381,7 @@ impl Store {
                 }
                 Some(Some(ReplicaResult::Rejected(why))) => {
                     debug!("{} rejects a copy: {why}", owner.location);
+                    self.full_owners.on_rejection(&owner, &why);
                     all_reached &= writes.give_up(why, &routing);
                 }
                 Some(Some(ReplicaResult::Kept(_) | ReplicaResult::Fenced)) => behind.push(owner),

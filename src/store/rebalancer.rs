@@ -8,6 +8,7 @@ use log::{debug, info};
 
 use super::announcer::POLL_INTERVAL;
 use super::durable::committer::Ticket;
+use super::durable::room::Need;
 use super::placement::{Key, NodeId};
 use super::rebalance::Pull;
 use super::store::Store;
@@ -125,6 +126,10 @@ impl Store {
             self.source_is_busy.store(is_busy, Relaxed);
         }
         match page.and_then(from_page) {
+            Ok(page) if !self.has_room_for(&page) => {
+                self.rest(IDLE_INTERVAL);
+                false
+            }
             Ok(page) => {
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
                 self.take_same(source, pull.cursor.stripe, &page.same);
@@ -148,6 +153,18 @@ impl Store {
                 false
             }
         }
+    }
+
+    /// Does the disk take what this node lacks of a page?
+    fn has_room_for(&self, page: &Page) -> bool {
+        if self.disk.full().is_none() {
+            return true;
+        }
+        let entries = page.entries.iter();
+        let new =
+            entries.filter(|(key, entry)| self.table.version(Key::new(key)) < Some(entry.version));
+        let bytes = new.map(|(key, entry)| (key.len() + entry.value_len()) as u64);
+        self.disk.check_room(Need::Page(bytes.sum())).is_ok()
     }
 
     /// The next page of what a puller owns and lacks. None while this node is not ready to send.

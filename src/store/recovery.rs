@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use log::{info, warn};
 
@@ -18,6 +19,7 @@ use super::placement::{Key, NodeId, Placement};
 use super::rebalance::{Absorb, DEFAULT_REPLICAS, LostKeys, Pull, Saved, Used};
 use super::store::Store;
 use super::table::{STRIPES, Table, bucket_of};
+use super::types::Refusal;
 use super::versions::{Entry, written_at};
 use crate::error::Error;
 use crate::location::Location;
@@ -30,6 +32,10 @@ const RECENT_MS: i64 = 60_000;
 
 /// Fewer bytes than these are copied without a comparison, which takes a call for each stripe.
 const MIN_COMPARED: usize = 32 * 1024;
+
+/// How long a node that starts gives the members that it knew to answer. Until it has heard them, a
+/// network that runs looks the same as one that has ended.
+const SEARCH_TIME: Duration = Duration::from_secs(3);
 
 impl Store {
     /// Keeps the entries in this directory too, and recovers what is there. Called before the node
@@ -269,10 +275,33 @@ impl Store {
         written.is_ok()
     }
 
+    /// When the members that have not answered are called missing.
+    fn end_of_search(&self) -> Instant {
+        *self
+            .searches_until
+            .get_or_init(|| Instant::now() + SEARCH_TIME)
+    }
+
+    /// Does the network run, or can it be restored? Blocks until the end of the search at most.
+    ///
+    /// # Errors
+    /// Too many members are missing.
+    pub(super) fn check_restore(&self) -> Result<(), Refusal> {
+        loop {
+            let missing = self.routing().missing().to_vec();
+            if missing.is_empty() {
+                return Ok(());
+            }
+            if !self.pause_until(self.end_of_search()) {
+                return Err(waiting_for(&missing));
+            }
+        }
+    }
+
     /// Tells which members are missing to restore the network, if they are others than before.
     pub(super) fn tell_missing(&self, told: &mut Vec<NodeId>) {
         let routing = self.routing();
-        if routing.missing() != told.as_slice() {
+        if routing.missing() != told.as_slice() && Instant::now() >= self.end_of_search() {
             *told = routing.missing().to_vec();
             if !told.is_empty() {
                 warn!("{}", waiting_for(told));
@@ -317,7 +346,7 @@ impl Store {
 }
 
 /// Why nobody is served while these members are missing.
-pub(super) fn waiting_for(missing: &[NodeId]) -> String {
+fn waiting_for(missing: &[NodeId]) -> String {
     let nodes = missing.iter().map(|node| node.location.to_string());
     format!(
         "the network starts again from its disks and waits for more of its members: start {} (or \

@@ -16,7 +16,6 @@ use log::{debug, warn};
 
 use super::placement::{Key, NodeId};
 use super::rebalance::Routing;
-use super::recovery::waiting_for;
 use super::store::Store;
 use super::types::Refusal;
 use super::versions::Entry;
@@ -122,15 +121,13 @@ impl Store {
         self.clock_ms() < self.quorum_until.load(Relaxed)
     }
 
-    /// Counts a client's call. May this node keep its caller waiting? Never blocks.
+    /// Counts a client's call. May this node keep its caller waiting? Blocks only just after the start.
     ///
     /// # Errors
     /// Too few members have confirmed it for a second, or are there to restore the network.
     pub(super) fn admit_call(&self) -> Result<(), Refusal> {
         self.throttle.record_call();
-        if let missing @ [_, ..] = self.routing().missing() {
-            return Err(waiting_for(missing));
-        }
+        self.check_restore()?;
         match self.refuses_calls.load(Relaxed) {
             false => Ok(()),
             true => Err(

@@ -30,8 +30,10 @@ use log::debug;
 
 use super::durable::committer::{Disk, Ticket};
 use super::durable::directory::Directory;
+use super::durable::room::Need;
 use super::durable::row::Change;
 use super::execution::Execution;
+use super::full_owners::FullOwners;
 use super::legacy::{Doubts, WaitingPuts};
 use super::limits::StoreLimits;
 use super::open_writes::OpenWrites;
@@ -73,6 +75,7 @@ pub struct Store {
     pub(super) table: Arc<Table>,
     /// Where the entries are kept too. Does nothing without a directory.
     pub(super) disk: Disk,
+    pub(super) full_owners: FullOwners,
     /// The data directory, if there is one.
     pub(super) directory: Option<Directory>,
     /// What was in it when this process started. None when that is not needed any more.
@@ -83,6 +86,8 @@ pub struct Store {
     /// The network has started again from its disks, and nobody may know writes that began before this
     /// time, by [`clock_ms`](Store::clock_ms). -1 if it has not.
     pub(super) restored_at: AtomicI64,
+    /// Until then the members that this node knew have time to answer before it calls them missing.
+    pub(super) searches_until: OnceLock<Instant>,
     pub(super) limits: StoreLimits,
     rebalance: Mutex<Rebalance>,
     /// The epoch of the membership for which the rebalance accounts.
@@ -173,10 +178,12 @@ impl Store {
             node,
             table: Arc::default(),
             disk: Disk::default(),
+            full_owners: FullOwners::default(),
             directory: None,
             recovered: ArcSwapOption::empty(),
             recovered_writes: RecentWrites::default(),
             restored_at: AtomicI64::new(-1),
+            searches_until: OnceLock::new(),
             limits,
             routing: ArcSwap::from_pointee(state.routing()),
             rebalance: Mutex::new(state),
@@ -382,8 +389,11 @@ impl Store {
         used: &mut usize,
         entries: impl IntoIterator<Item = (Key<'a>, &'a Entry)>,
     ) -> Result<(), Refusal> {
-        self.disk.check_room()?;
         for (key, entry) in entries {
+            self.disk.check_room(match entry.is_tombstone() {
+                true => Need::Deletion,
+                false => Need::Value,
+            })?;
             let growth = self.table.growth(key, entry);
             let (key, value) = (key.bytes.len(), entry.value_len());
             self.limits.check(key, value, growth, *used)?;

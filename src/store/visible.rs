@@ -37,6 +37,10 @@ impl Source for VisibleStore {
         self.store.routing().is_serving() && self.store.has_quorum()
     }
 
+    fn alarm(&self) -> Option<String> {
+        self.store.disk.full()
+    }
+
     fn status(&self) -> Result<Value, Error> {
         let (node, before) = (self.node(), self.before.lock().take());
         let status = StoreStatus::ask_once(node.dialer(), node.location(), before.as_ref())?;
@@ -69,6 +73,7 @@ impl Source for VisibleStore {
             metrics.add("store_disk_written_bytes", disk.written);
             metrics.add("store_disk_waiting_bytes", disk.waiting);
             metrics.add("store_disk_free_bytes", disk.free);
+            metrics.add("store_disk_reserve_bytes", disk.reserve);
         }
         metrics.add("members_out_of_reach", store.node.silent_count());
     }

@@ -1,17 +1,15 @@
-//! What does a node do with a data directory that is not its own, damaged, or on a full disk?
+//! What does a node do with a data directory that is not its own, or damaged?
 //!
 //! With `STORE_LONG=1` many more bits are flipped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::common::load::rounds;
-use crate::common::stores::SETTLE_TIMEOUT;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
+use crate::common::{ended, run};
 use crate::durable::{Durable, put, value};
 use parking_lot::Mutex;
-use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::store::durable::directory::Directory;
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
 use thrifty_p2p::store::durable::row::{Change, Stored};
 use thrifty_p2p::store::placement::Key;
@@ -164,65 +162,69 @@ fn a_flipped_bit_is_an_error_or_has_no_effect_or_cuts_the_last_batch() {
     eprintln!("{errors} errors, {harmless} without effect, {cut} cut the last batch");
 }
 
-/// Runs a node on a small file system in memory, which it does not share. None if that is not
-/// permitted.
-fn spawn_on_small_disk(mount: &Path, megabytes: u64) -> Option<NodeProcess> {
-    let (mount, program) = (mount.to_str()?, program("storeserver"));
-    let script = format!(
-        "mount -t tmpfs -o size={megabytes}m tmpfs {mount} && exec {program} --advertise 127.0.0.1 \
-         --port 0 --bootstrap --data {mount}/data"
-    );
-    let mut unshare = Command::new("unshare");
-    unshare.args(["--mount", "sh", "-c", "mount --make-rprivate / && true"]);
-    if !unshare.status().is_ok_and(|status| status.success()) {
-        return None;
+/// A directory of `--sync interval` with ten batches, of which the first five were synced. Returns its
+/// journal too.
+fn half_synced() -> (tempfile::TempDir, PathBuf) {
+    let data = tempfile::tempdir().unwrap();
+    let directory = Directory::open(data.path(), SyncMode::Interval, None).unwrap();
+    for version in 1..=10 {
+        let (key, value) = (format!("key {version}"), None);
+        let change = Change::write(Key::new(key.as_bytes()), &Entry { version, value }, None);
+        directory.engine().append(vec![change]).unwrap();
+        if version == 5 {
+            directory.engine().sync().unwrap();
+        }
     }
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-c", &script]);
-    let mut node = NodeProcess::spawn_command(command, "a node on a small disk".to_owned());
-    node.wait_until_it_serves();
-    Some(node)
+    drop(directory);
+    let journal = data.path().join("rows/0.jnl");
+    // Without most of its zeros.
+    let file = fs::File::options().write(true).open(&journal).unwrap();
+    file.set_len(4_096).unwrap();
+    (data, journal)
+}
+
+fn flip_key(journal: &Path, key: &[u8]) {
+    let bytes = fs::read(journal).unwrap();
+    let at = bytes.windows(key.len()).position(|part| part == key);
+    flip(journal, 8 * at.unwrap());
+}
+
+/// Checks that a node refuses the directory with these words, and changes nothing.
+fn is_left_alone(data: &Path, words: &str) {
+    let before = files(data);
+    let opened = Directory::open(data, SyncMode::Interval, None);
+    let why = opened.err().expect("it is refused").to_string();
+    assert!(why.contains(words) && files(data) == before, "{why}");
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_serves_reads_until_there_is_room() {
-    let directory = tempfile::tempdir().unwrap();
-    let Some(mut node) = spawn_on_small_disk(directory.path(), 160) else {
-        return println!("skipped: a file system cannot be mounted without root");
-    };
-    let client = StoreClient::new(node.location.clone());
-    let large = vec![7; 1 << 20];
-    let mut written = 0;
-    let refused = loop {
-        match client.put(format!("large {written}").as_bytes(), &large) {
-            Ok(()) => written += 1,
-            Err(e) => break e.to_string(),
-        }
-        assert!(written < 200);
-    };
-    assert!(refused.contains("is full: writes are refused"), "{refused}");
-    assert!(written > 20, "{written}");
-    assert_eq!(client.get(b"large 0").unwrap(), Some(large.clone()));
-    assert!(node.try_wait().is_none());
-    // The file system is seen by the process only.
-    let inside = PathBuf::from(format!("/proc/{}/root", node.id()));
-    let mount = inside.join(directory.path().strip_prefix("/").unwrap());
-    let resize = format!("mount -o remount,size=600m {}", directory.path().display());
-    let resized = Command::new("nsenter")
-        .args([
-            "--mount",
-            "--target",
-            &node.id().to_string(),
-            "sh",
-            "-c",
-            &resize,
-        ])
-        .status();
-    assert!(mount.exists() && resized.unwrap().success());
-    eventually("there is room again", SETTLE_TIMEOUT, || {
-        client.put(b"key", b"value").is_ok()
-    });
-    eventually("the log says so", SOON, || node.says("has room again"));
-    assert_eq!(client.get(b"large 0").unwrap(), Some(large));
-    node.kill();
+fn with_an_interval_only_what_was_not_synced_may_be_torn() {
+    let (data, journal) = half_synced();
+    flip_key(&journal, b"key 3");
+    is_left_alone(data.path(), "0.jnl is damaged at byte");
+
+    let (data, journal) = half_synced();
+    flip_key(&journal, b"key 6");
+    let directory = Directory::open(data.path(), SyncMode::Interval, None).unwrap();
+    let rows = Mutex::new(0);
+    directory.engine().load(&|_| *rows.lock() += 1).unwrap();
+    assert_eq!(rows.into_inner(), 5);
+}
+
+#[test]
+fn a_journal_of_an_unknown_format_is_not_cut() {
+    let (data, journal) = half_synced();
+    fs::write(journal, "batches of another kind").unwrap();
+    let version = data.path().join("rows/version");
+    fs::write(&version, b"FJL\x04").unwrap();
+    is_left_alone(data.path(), "has format 4");
+    fs::remove_file(version).unwrap();
+    is_left_alone(data.path(), "version is damaged or missing");
+}
+
+#[test]
+fn tables_without_their_list_are_not_removed() {
+    let (data, _) = half_synced();
+    fs::remove_file(data.path().join("rows/keyspaces/0/current")).unwrap();
+    is_left_alone(data.path(), "current is damaged or missing");
 }

@@ -532,3 +532,23 @@ fn a_rolling_restart_fails_no_call_and_copies_nothing_twice() {
         assert!(value(&stores.client(2), &format!("more {key}")).is_some());
     }
 }
+
+#[test]
+fn a_node_that_returns_keeps_calls_waiting_until_it_has_heard_the_others() {
+    let mut stores = Durable::start(2);
+    put(&stores.client(0), "key", "value");
+    stores.kill(1);
+    stores.settle();
+    stores.node(0).signal("STOP");
+    let began = std::time::Instant::now();
+    stores.spawn(1, &[]);
+    let client = stores.client(1);
+    let reader = std::thread::spawn(move || (client.get(b"key"), began.elapsed()));
+    // The other node is slow.
+    std::thread::sleep(Duration::from_millis(300));
+    stores.node(0).signal("CONT");
+    match reader.join().unwrap() {
+        (Ok(found), _) => assert_eq!(found, Some(b"value".to_vec())),
+        (Err(e), took) => assert!(took >= Duration::from_secs(3), "after {took:?}: {e}"),
+    }
+}

@@ -17,6 +17,7 @@ mod data_directory;
 mod durable;
 mod expiry;
 mod forks;
+mod full_disks;
 mod joins;
 mod leaves;
 mod limits;

@@ -9,8 +9,8 @@
 //!
 //! A write or a sync that fails ends the node. It is never repeated: what the system has dropped
 //! after a failed sync would seem to be on disk. A disk that does not answer for long ends the node
-//! as well: its network goes on without it. So that a full disk does not end the node, writes are
-//! refused while little room is left.
+//! as well: its network goes on without it. So that a full disk does not end the node, changes are
+//! refused before they come here ([`room`](super::room)), and a batch that does not fit waits.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,9 +20,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use log::warn;
-use nix::sys::statvfs::statvfs;
 
 use super::engine::{Engine, SyncMode};
+use super::room::{Budget, Need, Room};
 use super::row::Change;
 use crate::store::placement::Key;
 use crate::store::types::Refusal;
@@ -43,8 +43,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most time between two syncs with [`SyncMode::Interval`].
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Free bytes of the disk that are left for what was accepted: journals, and tables that are merged.
-const RESERVE: u64 = 64 * 1024 * 1024;
+/// In the refusal of a full disk. Other nodes know it by these words.
+pub const IS_FULL: &str = "is full: writes are refused";
 
 /// The version of the newest entry of a key that is in the table or is being written. 0 for none.
 pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
@@ -75,6 +75,8 @@ pub struct DiskStats {
     pub waiting: u64,
     /// Bytes of the file system that were free at the last look.
     pub free: u64,
+    /// Values are refused while fewer are free.
+    pub reserve: u64,
 }
 
 struct Committer {
@@ -93,8 +95,8 @@ struct Committer {
     failure: OnceLock<String>,
     /// Bytes that were appended here, and not to the engine.
     waiting: AtomicU64,
-    /// Free bytes of the file system at the last look.
-    free: AtomicU64,
+    /// What there is room for. Held briefly.
+    budget: Mutex<Budget>,
     /// What was done so far. Held briefly.
     stats: Mutex<DiskStats>,
 }
@@ -135,7 +137,7 @@ impl Disk {
             committed: Condvar::new(),
             failure: OnceLock::new(),
             waiting: AtomicU64::new(0),
-            free: AtomicU64::new(u64::MAX),
+            budget: Mutex::new(Budget::UNLIMITED),
             stats: Mutex::default(),
         });
         let running = committer.clone();
@@ -158,9 +160,11 @@ impl Disk {
     /// What it has done; None where there is no directory. Never blocks for long.
     pub fn stats(&self) -> Option<DiskStats> {
         let committer = self.0.as_ref()?;
+        let Room { free, reserve } = committer.budget.lock().room;
         Some(DiskStats {
             waiting: committer.waiting.load(Relaxed),
-            free: committer.free.load(Relaxed),
+            free,
+            reserve,
             ..*committer.stats.lock()
         })
     }
@@ -198,18 +202,23 @@ impl Disk {
         self.wait(ticket.unwrap_or_default())
     }
 
-    /// Is there room for more? Never blocks.
+    /// Is there room for that? Never blocks for long.
     ///
     /// # Errors
-    /// The disk is nearly full.
-    pub fn check_room(&self) -> Result<(), Refusal> {
-        match &self.0 {
-            Some(committer) if committer.is_full() => Err(format!(
-                "the disk of {} is full: writes are refused until there is room",
-                committer.path.display()
-            )),
-            _ => Ok(()),
-        }
+    /// The disk is full.
+    pub fn check_room(&self, need: Need) -> Result<(), Refusal> {
+        let Some(committer) = &self.0 else {
+            return Ok(());
+        };
+        let waiting = committer.waiting.load(Relaxed);
+        let is_accepted = committer.budget.lock().accept(need, waiting);
+        is_accepted.then_some(()).ok_or_else(|| committer.refusal())
+    }
+
+    /// Why values are refused, if the disk is full. Never blocks for long.
+    pub fn full(&self) -> Option<Refusal> {
+        let committer = self.0.as_ref().filter(|disk| disk.budget.lock().is_full)?;
+        Some(committer.refusal())
     }
 
     /// Brings all changes to disk and ends the thread. Blocks until the disk is given up at most.
@@ -252,7 +261,10 @@ impl Committer {
             };
             if looks == LOOKS {
                 let (path, patience) = (self.path.display(), self.patience);
-                let reason = format!("the disk of {path} has not answered for {patience:?}");
+                let reason = match self.budget.lock().room.fits(self.waiting.load(Relaxed)) {
+                    true => format!("the disk of {path} has not answered for {patience:?}"),
+                    false => format!("the disk of {path} has had no room at all for {patience:?}"),
+                };
                 self.failure.get_or_init(|| reason);
                 self.committed.notify_all();
             }
@@ -269,18 +281,19 @@ impl Committer {
 
     fn run(&self) -> io::Result<()> {
         let mut unsynced_since: Option<Instant> = None;
-        let (mut was_full, mut is_over) = (false, false);
+        let mut is_over = false;
+        self.look()?;
         while !is_over {
-            was_full = self.look(was_full);
             let sync_at = unsynced_since.map(|since| since + INTERVAL);
             let look_at = Instant::now() + LOOK_INTERVAL;
             let taken = self.take(sync_at.map_or(look_at, |at| at.min(look_at)));
             is_over = taken.is_closed && taken.changes.is_empty();
             let changes = self.effective(taken.changes);
+            let bytes = changes.iter().map(Change::size).sum::<usize>() as u64;
+            self.wait_for_room(bytes)?;
             if !changes.is_empty() {
-                let bytes = changes.iter().map(Change::size).sum::<usize>();
                 self.engine.append(changes)?;
-                self.stats.lock().written += bytes as u64;
+                self.stats.lock().written += bytes;
                 unsynced_since.get_or_insert_with(Instant::now);
             }
             self.waiting.fetch_sub(taken.bytes as u64, Relaxed);
@@ -330,24 +343,35 @@ impl Committer {
         changes
     }
 
-    /// Looks how many bytes of the file system are free. Is little room left?
-    fn look(&self, was_full: bool) -> bool {
-        if let Ok(disk) = statvfs(&self.path) {
-            let free = disk.blocks_available() * disk.fragment_size();
-            self.free.store(free, Relaxed);
+    /// Waits until a batch of so many bytes fits, or those that wait for it give the disk up.
+    fn wait_for_room(&self, bytes: u64) -> io::Result<()> {
+        while !self.look()?.fits(bytes) && bytes > 0 {
+            if self.failure.get().is_some() {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            // What was appended before does not wait for its sync meanwhile.
+            self.engine.sync()?;
+            thread::sleep(LOOK_INTERVAL);
         }
-        let (is_full, path) = (self.is_full(), self.path.display());
-        match (was_full, is_full) {
-            (false, true) => warn!("the disk of {path} is nearly full: writes are refused"),
-            (true, false) => warn!("the disk of {path} has room again"),
-            _ => (),
-        }
-        is_full
+        Ok(())
     }
 
-    /// Is little room left, beside what is going to be written?
-    fn is_full(&self) -> bool {
-        self.free.load(Relaxed) < RESERVE + self.waiting.load(Relaxed)
+    /// Asks the engine for its room.
+    fn look(&self) -> io::Result<Room> {
+        let room = self.engine.room()?;
+        let has_changed = self.budget.lock().update(room);
+        match has_changed {
+            true if room.lack() > 0 => warn!("{}", self.refusal()),
+            true => warn!("the disk of {} has room again", self.path.display()),
+            false => (),
+        }
+        Ok(room)
+    }
+
+    fn refusal(&self) -> Refusal {
+        let (path, lack) = (self.path.display(), self.budget.lock().room.lack());
+        let lack = lack.max(self.waiting.load(Relaxed)).div_ceil(1 << 20);
+        format!("the disk of {path} {IS_FULL} until there is room ({lack} MiB more)")
     }
 }
 

@@ -6,14 +6,17 @@
 //! **Journals.** Fjall takes the first batch of a journal that it cannot read for its torn end, and drops all that
 //! follows, or does not open at all. Where every batch is synced before the next one is appended, a
 //! power cut can tear only the last one. So a batch that can be read behind one that cannot shows
-//! damage, which must not pass in silence; without one, the rest is dropped here, and told.
+//! damage, which must not pass in silence; without one, the rest is dropped here, and told. Where
+//! batches are synced at intervals, a power cut can tear any since the last sync, so only a batch before
+//! the [`SyncMark`] shows damage.
 //!
 //! A journal is a sequence of batches, then zeros. A batch is a start (a tag, the number of its items,
 //! its sequence number), its items, and an end (a tag, the checksum of the items, a mark). These are
-//! fjall's, of its format 3.
+//! fjall's, of its format 3. A database of another format is refused before anything else is read.
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use log::warn;
@@ -25,36 +28,66 @@ use crate::plural::counted;
 const KEYSPACES: &str = "keyspaces";
 
 /// In a keyspace, the directory of its tables.
-const TABLES: &str = "tables";
+pub const TABLES: &str = "tables";
 
 const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 
-/// The end of a batch.
+/// The end of a batch, and all of the file `version`: three letters and the format.
 const MARK: &[u8] = b"FJL\x03";
 
 /// Bytes of a start after its tag, and of an item before its key.
 const START_LENGTH: usize = 12;
 const ITEM_HEAD: usize = 20;
 
-/// Checks the manifests and journals of a database, and drops a torn end. `is_synced`: every batch was synced before
-/// the next one was appended. Returns whether there are entries in it.
+/// A file beside a database with a sequence number: all batches before it were synced. It may be behind,
+/// missing or unreadable. Then less damage is found, so no error in writing it matters.
+pub struct SyncMark(File);
+
+impl SyncMark {
+    const EXTENSION: &str = "synced";
+
+    /// Marks a database that was opened just now.
+    pub fn create(database: &Path, sequence: u64) -> Option<SyncMark> {
+        let mark = SyncMark(File::create(database.with_extension(Self::EXTENSION)).ok()?);
+        mark.reset(sequence);
+        Some(mark)
+    }
+
+    /// Sets it durably: a database that is opened again may go on with smaller numbers.
+    pub fn reset(&self, sequence: u64) {
+        self.advance(sequence);
+        let _ = self.0.sync_data();
+    }
+
+    /// Moves it forward after a sync.
+    pub fn advance(&self, sequence: u64) {
+        let checked = [sequence, !sequence].map(u64::to_be_bytes);
+        let _ = self.0.write_all_at(checked.as_flattened(), 0);
+    }
+
+    fn read(database: &Path) -> Option<u64> {
+        let bytes = fs::read(database.with_extension(Self::EXTENSION)).ok()?;
+        let sequence = u64::from_be_bytes(*bytes.first_chunk()?);
+        (bytes[8..] == (!sequence).to_be_bytes()).then_some(sequence)
+    }
+}
+
+/// Checks the format, the manifests and the journals of a database, and then drops a torn end.
+/// `is_synced`: every batch was synced before the next one was appended. False if its creation was not
+/// completed.
 ///
 /// # Errors
-/// A file is damaged, or cannot be read or cut.
+/// A file is damaged, of another format, or cannot be read or cut.
 pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
-    if !database.exists() {
-        return Ok(false);
-    }
+    let version = database.join("version");
+    let is_created = check_version(&version)?;
     let mut has_tables = false;
     if database.join(KEYSPACES).exists() {
         for keyspace in fs::read_dir(database.join(KEYSPACES))? {
-            let keyspace = keyspace?.path();
-            check_manifest(&keyspace)?;
-            let tables = fs::read_dir(keyspace.join(TABLES));
-            has_tables |= tables.is_ok_and(|mut tables| tables.next().is_some());
+            has_tables |= check_keyspace(&keyspace?.path())?;
         }
     }
     let mut journals = Vec::new();
@@ -67,22 +100,56 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
             journals.push((number, path));
         }
     }
-    let last = journals.iter().map(|(number, _)| *number).max();
-    let mut has_entries = has_tables;
-    for (number, path) in &journals {
-        // The others were synced when they were full.
-        has_entries |= check_journal(path, is_synced, Some(*number) == last)?;
+    if !is_created {
+        let mut has_entries = has_tables;
+        for (_, path) in &journals {
+            has_entries |= !without_zeros(&fs::read(path)?).is_empty();
+        }
+        return if has_entries {
+            Err(damaged(&version))
+        } else {
+            Ok(false)
+        };
     }
-    Ok(has_entries)
+    let synced = match is_synced {
+        true => u64::MAX,
+        false => SyncMark::read(database).unwrap_or(0),
+    };
+    journals.sort();
+    for (index, (_, path)) in journals.iter().enumerate() {
+        // The others were synced when they were full.
+        check_journal(path, synced, index + 1 == journals.len())?;
+    }
+    Ok(true)
 }
 
-fn check_manifest(keyspace: &Path) -> io::Result<()> {
+fn damaged(file: &Path) -> io::Error {
+    io::Error::other(format!("{} is damaged or missing", file.display()))
+}
+
+/// Is the file complete? Fjall writes it last when it creates a database.
+fn check_version(file: &Path) -> io::Result<bool> {
+    match &fs::read(file).unwrap_or_default()[..] {
+        MARK => Ok(true),
+        [b'F', b'J', b'L', format @ 1..=u8::MAX, ..] => Err(io::Error::other(format!(
+            "{} has format {format}; this version reads format {}: use the one that wrote it",
+            file.display(),
+            MARK[3]
+        ))),
+        _ => Ok(false),
+    }
+}
+
+/// Checks the manifest of a keyspace. Does it have tables?
+fn check_keyspace(keyspace: &Path) -> io::Result<bool> {
+    let tables = fs::read_dir(keyspace.join(TABLES));
+    let has_tables = tables.is_ok_and(|mut tables| tables.next().is_some());
     // The number of the list, its checksum, and the kind of that.
-    let Ok(current) = fs::read(keyspace.join("current")) else {
-        // Its creation was not completed.
-        return Ok(());
+    let current = match fs::read(keyspace.join("current")) {
+        // Its creation was not completed. Fjall removes such a keyspace, also one with tables.
+        Err(_) if !has_tables => return Ok(false),
+        current => current.unwrap_or_default(),
     };
-    let damaged = |file: &Path| io::Error::other(format!("{} is damaged", file.display()));
     let parts = current.split_first_chunk::<8>().and_then(|(number, rest)| {
         let (checksum, kind) = rest.split_first_chunk::<16>()?;
         (kind == [0]).then_some((u64::from_le_bytes(*number), u128::from_le_bytes(*checksum)))
@@ -91,41 +158,52 @@ fn check_manifest(keyspace: &Path) -> io::Result<()> {
     let manifest = keyspace.join(format!("v{number}"));
     let bytes = fs::read(&manifest).map_err(|_| damaged(&keyspace.join("current")))?;
     match xxh3_128(&bytes) == checksum {
-        true => Ok(()),
+        true => Ok(has_tables),
         false => Err(damaged(&manifest)),
     }
 }
 
-fn check_journal(path: &Path, is_synced: bool, is_last: bool) -> io::Result<bool> {
+/// The batches before the sequence number `synced` were synced, and all that precedes them.
+fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let mut at = 0;
-    while let Some(length) = batch_length(&bytes[at..]) {
+    while let Some((length, _)) = batch(&bytes[at..]) {
         at += length;
     }
-    let rest = &bytes[at..];
-    let Some(last) = rest.iter().rposition(|byte| *byte != 0) else {
-        return Ok(at > 0);
-    };
+    let rest = without_zeros(&bytes[at..]);
+    if rest.is_empty() {
+        return Ok(());
+    }
     // What begins where another batch has ended, or may have.
     let ends = rest.windows(MARK.len()).enumerate();
     let mut ends = ends.filter(|(_, bytes)| *bytes == MARK);
-    let has_batch = ends.any(|(end, _)| batch_length(&rest[end + MARK.len()..]).is_some());
+    let next = ends.find_map(|(end, _)| batch(&rest[end + MARK.len()..]));
     let path_shown = path.display();
-    if !is_last || (has_batch && is_synced) {
+    if !is_last || next.is_some_and(|(_, sequence)| sequence < synced) {
         return Err(io::Error::other(format!(
             "{path_shown} is damaged at byte {at}"
         )));
     }
-    let dropped = counted(last + 1, "byte");
+    let dropped = counted(rest.len(), "byte");
     warn!("{path_shown}: dropped {dropped} of an incomplete write at its end");
     let file = File::options().write(true).open(path)?;
     file.set_len(at as u64)?;
-    file.sync_all()?;
-    Ok(at > 0)
+    file.sync_all()
 }
 
-/// The length of the batch at the start of these bytes. None if there is none that is complete.
-fn batch_length(bytes: &[u8]) -> Option<usize> {
+/// These bytes without the zeros at their end, of which a new journal has 64 MiB.
+fn without_zeros(mut bytes: &[u8]) -> &[u8] {
+    for zeros in [&[0; 4096][..], &[0]] {
+        while let Some(rest) = bytes.strip_suffix(zeros) {
+            bytes = rest;
+        }
+    }
+    bytes
+}
+
+/// The length and the sequence number of the batch at the start of these bytes. None if there is none
+/// that is complete.
+fn batch(bytes: &[u8]) -> Option<(usize, u64)> {
     let mut rest = bytes;
     let mut take = |count: usize| {
         let (taken, left) = rest.split_at_checked(count)?;
@@ -137,6 +215,7 @@ fn batch_length(bytes: &[u8]) -> Option<usize> {
     }
     let start = take(START_LENGTH)?;
     let items = u32::from_le_bytes(*start.first_chunk()?);
+    let sequence = u64::from_le_bytes(*start.last_chunk()?);
     let mut checksum = Xxh3::new();
     for _ in 0..items {
         let tag = take(1)?;
@@ -157,5 +236,5 @@ fn batch_length(bytes: &[u8]) -> Option<usize> {
     let is_end = take(1)? == [END];
     let written = u64::from_le_bytes(*take(8)?.first_chunk()?);
     let is_complete = is_end && take(MARK.len())? == MARK && written == checksum.digest();
-    is_complete.then_some(bytes.len() - rest.len())
+    is_complete.then_some((bytes.len() - rest.len(), sequence))
 }

@@ -5,6 +5,15 @@
 //! | `lock` | locked by the process that uses the directory; tells when that was settled last |
 //! | `node.json` | the format, the network, and the node's part in it: [`Saved`]; replaced as a whole |
 //! | `rows` | the database with the entries |
+//! | `rows.synced` | with `--sync interval`: how much of the database's journal was synced |
+//!
+//! # Changing the format
+//!
+//! Older versions ignore files, and fields of `node.json`, that they do not know, and drop such fields
+//! when they save. What can be ignored and dropped needs no new format. For anything else, also a new
+//! flag of a [row](super::row), raise `FORMAT`, and save the new number before the first use of the
+//! feature, not earlier: until then users can go back. Keep reading all older formats, and add a
+//! directory of each to `tests/data/released`.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -63,7 +72,7 @@ impl Directory {
     /// written. Except for the last, nothing was changed.
     pub fn open(path: &Path, sync: SyncMode, network: Option<&str>) -> Result<Directory, Error> {
         Directory::open_with(path, sync, network, |rows, written| {
-            Ok(Arc::new(Fjall::open(rows, written, MEMTABLE)?))
+            Ok(Arc::new(Fjall::open(rows, written, MEMTABLE)?.synced(sync)))
         })
     }
 
@@ -220,14 +229,30 @@ fn write_state(state: &State) -> Vec<u8> {
         "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
         "settlement": saved.settlement,
     });
-    text["checksum"] = checksum(&text).into();
+    // The order of a map depends on a feature of serde_json, which any crate of a program may turn on.
+    text.sort_all_objects();
+    text["checksum"] = checksum(&text.to_string()).into();
     format!("{text:#}\n").into_bytes()
 }
 
-/// The md5 of a state without its checksum.
-fn checksum(state: &Value) -> String {
-    let digest = Md5::digest(state.to_string());
+/// The md5 of a state without its checksum, as compact JSON.
+fn checksum(state: &str) -> String {
+    let digest = Md5::digest(state);
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// What the checksum of a file is of: its other fields in their order, as compact JSON.
+fn checked_text(file: &str, checksum: &str) -> String {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut text = file.to_owned();
+    text.retain(|character| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        is_quoted || !character.is_whitespace()
+    });
+    let field = format!(r#""checksum":"{checksum}""#);
+    text.replace(&format!("{field},"), "")
+        .replace(&format!(",{field}"), "")
 }
 
 /// The state of these bytes.
@@ -236,16 +261,15 @@ fn checksum(state: &Value) -> String {
 /// It is damaged or of a newer format.
 fn read_state(bytes: &[u8]) -> Result<State, String> {
     let damaged = || "is damaged".to_owned();
-    let mut state: Value = serde_json::from_slice(bytes).map_err(|_| damaged())?;
+    let state: Value = serde_json::from_slice(bytes).map_err(|_| damaged())?;
     let format = state["format"].as_u64().ok_or_else(damaged)?;
     if format > FORMAT {
         return Err(format!(
             "has format {format}; this version reads formats up to {FORMAT}: use a newer one"
         ));
     }
-    let fields = state.as_object_mut().ok_or_else(damaged)?;
-    let written = fields.remove("checksum").ok_or_else(damaged)?;
-    if written != checksum(&state) {
+    let written = state["checksum"].as_str().ok_or_else(damaged)?;
+    if written != checksum(&checked_text(&String::from_utf8_lossy(bytes), written)) {
         return Err(damaged());
     }
     parse_state(&state).ok_or_else(damaged)
@@ -285,4 +309,23 @@ fn parse_state(state: &Value) -> Option<State> {
             false => SyncMode::Interval,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_is_read_in_whatever_order_its_fields_were_written() {
+        let fields = concat!(
+            r#""format":1,"network":"a \" b\\","replicas":3,"stops_on_split":false,"#,
+            r#""is_synced_always":true,"lives":[],"placement":null,"settlement":7"#
+        );
+        let sum = checksum(&format!("{{{fields}}}"));
+        let file = format!(r#"{{ {fields}, "checksum": "{sum}" }}"#);
+        let state = read_state(file.as_bytes()).unwrap();
+        assert_eq!(state.network, r#"a " b\"#);
+        assert_eq!(read_state(&write_state(&state)), Ok(state));
+        assert!(read_state(file.replace("a ", "a").as_bytes()).is_err());
+    }
 }

@@ -5,36 +5,32 @@
 //! keys. Beside it redb, a copy-on-write tree, wrote 2,100 rows a second where fjall wrote 31,800,
 //! in synced groups of eight rows of 100 bytes on one disk, because it writes a path of pages for
 //! each row.
+//!
+//! The reserve covers all that fjall may write by itself. If another program takes that room, fjall
+//! fails. The database is then opened again without its worker, as after the end of a process, and once
+//! more with it when there is room.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use fjall::config::{BlockSizePolicy, CompressionPolicy, FilterPolicy};
-use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use log::warn;
 
-use super::damage;
+use super::ballast::{Ballast, free_bytes};
+use super::damage::{self, SyncMark};
+use super::database::Database;
+use super::reclaimer::Reclaimer;
+use super::room::Room;
 use super::row::{Change, Stored, decode};
 use crate::parallel::parallel_map;
 use crate::store::table::STRIPES;
+use crate::sys::Mutex;
 
 /// Bytes in memory of changes that are in the journal only.
 pub const MEMTABLE: u64 = 8 * 1024 * 1024;
 
-/// Bytes of blocks that are kept in memory. Rows are read at the start only.
-const CACHE: u64 = 4 * 1024 * 1024;
-
-/// The smallest limit that fjall takes for its journals.
-const JOURNALS: u64 = 64 * 1024 * 1024;
-
-/// Files that are kept open.
-const OPEN_FILES: usize = 64;
-
-/// Bytes of a block: rows are read one after the other.
-const BLOCK: u32 = 16 * 1024;
-
-/// Bytes of fjall's file `version`: three letters and a number.
-const VERSION_LENGTH: usize = 4;
+/// Bytes of the reserve beyond fjall's own work: for deletions, and for writes that are on their way.
+const MARGIN: u64 = 64 * 1024 * 1024;
 
 /// Threads that read rows at the start.
 const READERS: usize = 8;
@@ -71,13 +67,40 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// A file is damaged or cannot be read.
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()>;
+
+    /// Looks how much room there is, and makes some if there is little. Called before each batch, and
+    /// twice a second.
+    ///
+    /// # Errors
+    /// What failed. The engine must not be used any more.
+    fn room(&self) -> io::Result<Room> {
+        Ok(Room::UNLIMITED)
+    }
 }
 
 /// Rows in a fjall database.
 pub struct Fjall {
     path: PathBuf,
-    database: Database,
-    rows: Keyspace,
+    memtable: u64,
+    mark: Option<SyncMark>,
+    /// Held during each call. No request takes it.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    reclaimer: Reclaimer,
+    /// None if it could not be opened again.
+    database: Option<Database>,
+    ballast: Ballast,
+    /// At the last look there was too little room for the worker.
+    is_cramped: bool,
+}
+
+impl State {
+    fn database(&self) -> fjall::Result<Database> {
+        self.database.clone().ok_or(fjall::Error::Poisoned)
+    }
 }
 
 impl Fjall {
@@ -85,83 +108,157 @@ impl Fjall {
     /// `memtable` limits the bytes of the changes in memory.
     ///
     /// # Errors
-    /// A file is damaged or cannot be read or written.
+    /// A file is damaged, of another format, or cannot be read or written.
     pub fn open(path: &Path, written: SyncMode, memtable: u64) -> io::Result<Fjall> {
-        let has_entries = damage::check(path, written == SyncMode::Always)?;
-        // Fjall writes this file last when it creates a database: a power cut may leave a part of it.
-        let version = fs::read(path.join("version")).unwrap_or_default();
-        let is_created = version.len() >= VERSION_LENGTH && !version.contains(&0);
-        if path.exists() && !is_created {
-            if has_entries {
-                return Err(failed("open", path)(
-                    "the file version is missing or damaged",
-                ));
-            }
-            fs::remove_dir_all(path)?;
-        }
-        let builder = Database::builder(path)
-            .cache_size(CACHE)
-            .max_journaling_size(JOURNALS)
-            .max_cached_files(Some(OPEN_FILES))
-            .worker_threads(1)
-            .manual_journal_persist(true);
-        // It panics on some kinds of damage.
-        let opened = catch_unwind(AssertUnwindSafe(|| builder.open()));
-        let opened = opened.map_err(|_| failed("open", path)("it is damaged"))?;
-        let database = opened.map_err(failed("open", path))?;
-        let options = move || {
-            KeyspaceCreateOptions::default()
-                .max_memtable_size(memtable)
-                .manual_journal_persist(true)
-                .filter_policy(FilterPolicy::disabled())
-                .data_block_size_policy(BlockSizePolicy::all(BLOCK))
-                .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
+        let state = State {
+            database: Some(open_checked(path, written, memtable, true)?),
+            ..State::default()
         };
-        let rows = database.keyspace("rows", options);
         Ok(Fjall {
-            rows: rows.map_err(failed("open", path))?,
             path: path.to_owned(),
-            database,
+            memtable,
+            mark: None,
+            state: Mutex::new(state),
         })
     }
 
-    fn load_stripe(&self, stripe: usize, on_stored: &OnStored<'_>) -> io::Result<()> {
-        for row in self.rows.prefix([stripe as u8]) {
-            let (key, row) = row.into_inner().map_err(failed("read", &self.path))?;
-            let stored = decode(&key, &row);
-            on_stored(stored.ok_or_else(|| failed("read", &self.path)("a damaged row"))?);
+    /// It is written in that way from now on.
+    pub fn synced(mut self, mode: SyncMode) -> Fjall {
+        let database = self.state.lock().database().ok();
+        let database = database.filter(|_| mode == SyncMode::Interval);
+        self.mark = database.and_then(|open| SyncMark::create(&self.path, open.sequence()));
+        self
+    }
+
+    /// Takes a step. If it fails for lack of room, takes it once more without the worker.
+    fn attempt<T>(
+        &self,
+        done: &'static str,
+        step: impl Fn(&mut State) -> fjall::Result<T>,
+    ) -> io::Result<T> {
+        let mut state = self.state.lock();
+        match step(&mut state) {
+            Err(e) if self.is_lack_of_room(&state, &e) => {
+                let path = self.path.display();
+                warn!("{path} has run out of room: merges wait until there is some");
+                self.reopen(&mut state, false)?;
+                step(&mut state)
+            }
+            result => result,
         }
+        .map_err(failed(done, &self.path))
+    }
+
+    fn is_lack_of_room(&self, state: &State, error: &fjall::Error) -> bool {
+        match error {
+            fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => {
+                e.kind() == io::ErrorKind::StorageFull
+            }
+            // The worker does not tell why it has failed.
+            fjall::Error::Poisoned => state.is_cramped || free_bytes(&self.path) < MARGIN / 2,
+            _ => false,
+        }
+    }
+
+    /// Closes the database and opens it, which drops a torn batch and the output of a failed merge.
+    fn reopen(&self, state: &mut State, has_worker: bool) -> io::Result<()> {
+        *state = State::default();
+        // There was no power cut, so only the last batch can be torn.
+        let database = open_checked(&self.path, SyncMode::Always, self.memtable, has_worker)?;
+        if let Some(mark) = &self.mark {
+            mark.reset(database.sequence());
+        }
+        state.database = Some(database);
         Ok(())
+    }
+
+    fn look(&self, state: &mut State) -> fjall::Result<Room> {
+        let database = state.database()?;
+        state.reclaimer.poll()?;
+        database.check()?;
+        let mut measure = |done| Room {
+            free: state.ballast.adjust(&self.path),
+            reserve: MARGIN + database.work().saturating_sub(done),
+        };
+        let mut room = measure(0);
+        if room.lack() > 0 {
+            database.remove_merged()?;
+            room = measure(database.work_done());
+        }
+        state.is_cramped = room.free < room.reserve - MARGIN / 2;
+        Ok(room)
     }
 }
 
 impl Engine for Fjall {
     fn append(&self, changes: Vec<Change>) -> io::Result<()> {
-        let mut batch = self.database.batch();
-        for change in changes {
-            match change.row {
-                Some(row) => batch.insert(&self.rows, change.key, row),
-                None => batch.remove(&self.rows, change.key),
-            }
-        }
-        let appended = batch.durability(Some(PersistMode::Buffer)).commit();
-        appended.map_err(failed("write to", &self.path))
+        self.attempt("write to", |state| {
+            state.reclaimer.on_append();
+            state.database()?.append(&changes)
+        })
     }
 
     fn sync(&self) -> io::Result<()> {
-        let synced = self.database.persist(PersistMode::SyncData);
-        synced.map_err(failed("sync", &self.path))
+        let synced = self.attempt("sync", |state| {
+            let database = state.database()?;
+            match database.sync() {
+                // Nothing was tried. A sync that has failed is never repeated.
+                Err(fjall::Error::Poisoned) => Err(fjall::Error::Poisoned),
+                synced => Ok(synced.map(|()| database.sequence())),
+            }
+        });
+        let sequence = synced?.map_err(failed("sync", &self.path))?;
+        if let Some(mark) = &self.mark {
+            mark.advance(sequence);
+        }
+        Ok(())
     }
 
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {
+        let database = self.attempt("read", |state| state.database())?;
         let stripes: Vec<usize> = (0..STRIPES).collect();
-        let load = |stripe: &usize| self.load_stripe(*stripe, on_stored);
-        let loaded = parallel_map(&stripes, READERS, load);
+        let loaded = parallel_map(&stripes, READERS, |stripe| {
+            for row in database.rows.prefix([*stripe as u8]) {
+                let (key, row) = row.into_inner().map_err(failed("read", &self.path))?;
+                let stored = decode(&key, &row);
+                on_stored(stored.ok_or_else(|| failed("read", &self.path)("a damaged row"))?);
+            }
+            Ok(())
+        });
         if loaded.len() < STRIPES {
             return Err(failed("read", &self.path)("a reader has panicked"));
         }
         loaded.into_iter().collect()
     }
+
+    fn room(&self) -> io::Result<Room> {
+        let room = self.attempt("write to", |state| self.look(state))?;
+        let state = &mut *self.state.lock();
+        match &state.database {
+            _ if state.reclaimer.is_running() => (),
+            Some(open) if !open.has_worker && !state.is_cramped => self.reopen(state, true)?,
+            Some(open) if room.lack() > 0 => state.reclaimer.start(open),
+            _ => (),
+        }
+        Ok(room)
+    }
+}
+
+/// Looks for damage, and opens the database.
+fn open_checked(
+    path: &Path,
+    written: SyncMode,
+    memtable: u64,
+    has_worker: bool,
+) -> io::Result<Database> {
+    if path.exists() && !damage::check(path, written == SyncMode::Always)? {
+        fs::remove_dir_all(path)?;
+    }
+    let opened = catch_unwind(AssertUnwindSafe(|| {
+        Database::open(path, memtable, has_worker)
+    }));
+    let opened = opened.map_err(|_| failed("open", path)("it is damaged"))?;
+    opened.map_err(failed("open", path))
 }
 
 /// The error when something was done with the files at `path`.

@@ -7,6 +7,8 @@
 //!
 //! * [`directory`]: who may use it, and the node's part in its network;
 //! * [`engine`]: what keeps the entries, and why it is fjall;
+//! * `database`: what is known of fjall's inner working;
+//! * [`room`], `reclaimer`, `ballast`: what a full disk accepts, and how it gets room again;
 //! * `damage`: damage that fjall would pass over;
 //! * [`row`]: how an entry is written;
 //! * [`committer`]: many changes in one sync.
@@ -14,8 +16,12 @@
 //! What a node does with its entries when it starts is in `recovery`, and what the nodes of a network
 //! decide together in the [rebalance](super::rebalance).
 
+mod ballast;
 pub mod committer;
 mod damage;
+mod database;
 pub mod directory;
 pub mod engine;
+mod reclaimer;
+pub mod room;
 pub mod row;

@@ -111,9 +111,10 @@ impl StoreStatus {
     }
 
     /// Is the store settled, with as many copies of each key as there are to be, and is no member
-    /// out of reach?
+    /// out of reach and no disk full?
     pub fn is_safe(&self) -> bool {
-        self.is_whole() && self.copies_of_each() == self.replicas()
+        let has_room = self.full_disks().is_empty();
+        self.is_whole() && self.copies_of_each() == self.replicas() && has_room
     }
 
     /// How many nodes may die at once without the loss of a key.
@@ -144,6 +145,12 @@ impl StoreStatus {
     pub fn missing(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.missing);
         self.nodes.iter().flat_map(names).collect()
+    }
+
+    /// The nodes that refuse values because their disks are full.
+    pub fn full_disks(&self) -> Vec<&str> {
+        let full = self.nodes.iter().filter(|node| node.full_disk().is_some());
+        full.map(|node| node.location.name()).collect()
     }
 
     /// The keys in the store, perhaps [estimated](StoreStatus::are_keys_estimated).
@@ -219,6 +226,10 @@ impl StoreStatus {
 }
 
 impl NodeStatus {
+    fn full_disk(&self) -> Option<&str> {
+        self.stats.as_ref()?.full_disk.as_deref()
+    }
+
     /// Does the node serve clients, and has it ended its last rebalance?
     fn is_settled(&self) -> bool {
         let is_settled =

@@ -66,6 +66,10 @@ fn run<T>(simulated: Option<Simulated>, body: impl FnOnce() -> T) -> T {
 }
 
 impl<T> JoinHandle<T> {
+    pub fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+
     pub fn join(self) -> thread::Result<T> {
         self.1.inspect(|(kernel, thread)| kernel.join(*thread));
         self.0.join()

@@ -105,6 +105,7 @@ pub fn events(trace: &str, directory: &Path, acks: &Path) -> Vec<Event> {
                 );
             }
             "fcntl" => (),
+            "fallocate" => assert!(open[&file].path.ends_with("rows.ballast")),
             "lseek" => {
                 if let Some(open) = open.get_mut(&file) {
                     open.offset = result as u64;

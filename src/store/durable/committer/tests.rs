@@ -13,6 +13,7 @@ struct Slow {
     syncs: AtomicUsize,
     gate: Mutex<()>,
     fails: AtomicBool,
+    is_full: AtomicBool,
 }
 
 impl Engine for Slow {
@@ -34,6 +35,15 @@ impl Engine for Slow {
             true => Err(io::Error::other("the disk is gone")),
             false => Ok(()),
         }
+    }
+
+    fn room(&self) -> io::Result<Room> {
+        let free = if self.is_full.load(Relaxed) {
+            0
+        } else {
+            u64::MAX
+        };
+        Ok(Room { free, reserve: 1 })
     }
 
     fn load(&self, _on_stored: &OnStored<'_>) -> io::Result<()> {
@@ -122,6 +132,21 @@ fn a_disk_that_does_not_answer_ends_all_waits_and_the_end_does_not_wait_for_it()
     let failure = disk.failure().unwrap();
     assert!(failure.ends_with("has not answered for 50ms"), "{failure}");
     drop(gate);
+}
+
+#[test]
+fn a_batch_waits_for_room_but_not_for_ever() {
+    let engine = Arc::new(Slow::default());
+    engine.is_full.store(true, Relaxed);
+    let patient = disk(&engine, SyncMode::Always, 0);
+    let ticket = patient.append([change("key", 1)]);
+    let hasty = patient_disk(&engine, SyncMode::Always, 0, Duration::from_millis(50));
+    until(|| hasty.full().is_some());
+    assert!(!hasty.wait(hasty.append([change("other", 1)])));
+    assert!(hasty.failure().unwrap().contains("no room at all"));
+    assert!(engine.rows.lock().is_empty());
+    engine.is_full.store(false, Relaxed);
+    assert!(patient.wait(ticket) && patient.full().is_none());
 }
 
 #[test]

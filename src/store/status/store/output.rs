@@ -80,6 +80,9 @@ impl StoreStatus {
             let missing = Vec::from_iter(missing).join(", ");
             return format!("waiting to start again from the disks: start {missing}");
         }
+        if let full @ [_, ..] = &self.full_disks()[..] {
+            return format!("disk full at {}: writes are refused", full.join(", "));
+        }
         if !self.is_settled() {
             let expected = self.expected_copies();
             let copies = self.copies().min(expected);
@@ -173,6 +176,7 @@ impl NodeStatus {
             "keys_received": self.stat(|stats| stats.keys_received),
             "missing": self.names(|stats| &stats.missing),
             "out_of_reach": self.names(|stats| &stats.silent),
+            "full_disk": self.full_disk(),
             "cut_links": self.names(|stats| &stats.cut_links),
             "superseded": self.stat(|stats| stats.superseded),
             "server": self.server().map(server_json),
@@ -199,10 +203,13 @@ impl NodeStatus {
         parsed.map(|location| location.name().to_owned()).collect()
     }
 
-    /// Lines about cut links, superseded values and closed connections.
+    /// Lines about a full disk, cut links, superseded values and closed connections.
     fn special(&self) -> String {
         let here = &self.location;
         let mut lines = String::new();
+        if let Some(why) = self.full_disk() {
+            lines += &format!("{here}: {why}\n");
+        }
         for peer in self.names(|stats| &stats.cut_links) {
             lines += &format!("the link from {here} to {peer} is cut: others pass calls on\n");
         }

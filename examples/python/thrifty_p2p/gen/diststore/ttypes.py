@@ -725,6 +725,7 @@ class NodeStats(TBase):
      - stops_on_split: In a split only the side with more than half of the members serves; absent while unknown.
      - program: The version of the program.
      - missing: Members that the node waits for, while the network starts again from its disks.
+     - full_disk: Why the node refuses values, if its disk is full.
 
     """
 
@@ -746,10 +747,11 @@ class NodeStats(TBase):
         'stops_on_split',
         'program',
         'missing',
+        'full_disk',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -767,6 +769,7 @@ class NodeStats(TBase):
         self.stops_on_split = stops_on_split
         self.program = program
         self.missing = missing
+        self.full_disk = full_disk
 
 
 class Topology(TBase):
@@ -1129,6 +1132,19 @@ NodeStats.thrift_spec = (
     (15, TType.BOOL, 'stops_on_split', None, None, ),  # 15
     (16, TType.STRING, 'program', 'UTF8', None, ),  # 16
     (17, TType.LIST, 'missing', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 17
+    None,  # 18
+    None,  # 19
+    None,  # 20
+    None,  # 21
+    None,  # 22
+    None,  # 23
+    None,  # 24
+    None,  # 25
+    None,  # 26
+    None,  # 27
+    None,  # 28
+    None,  # 29
+    (30, TType.STRING, 'full_disk', 'UTF8', None, ),  # 30
 )
 all_structs.append(Topology)
 Topology.thrift_spec = (

@@ -1,0 +1,64 @@
+//! `Reclaimer`: gives the room of overwritten and deleted rows back while a disk is full.
+
+use std::io;
+use std::time::Duration;
+
+use super::database::Database;
+use crate::sys::{Instant, thread};
+
+/// The pause after a merge, to which the time that it took is added.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Runs merges of all tables on a thread, one at a time. Waits for that when it is dropped.
+#[derive(Default)]
+pub(super) struct Reclaimer {
+    /// The merge in progress, and when it began.
+    running: Option<(thread::JoinHandle<fjall::Result<bool>>, Instant)>,
+    paused_until: Option<Instant>,
+    /// Nothing was appended since the last merge began.
+    is_merged: bool,
+}
+
+impl Reclaimer {
+    /// Changes were appended.
+    pub fn on_append(&mut self) {
+        self.is_merged = false;
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Starts a merge, unless it is too early or there is nothing to gain.
+    pub fn start(&mut self, database: &Database) {
+        let now = Instant::now();
+        if self.is_running() || self.is_merged || self.paused_until > Some(now) {
+            return;
+        }
+        let (database, thread) = (database.clone(), thread::Builder::new());
+        let started = thread
+            .name("reclaimer".into())
+            .spawn(move || database.merge_all());
+        // Without a thread, the next look tries again.
+        self.running = started.ok().map(|thread| (thread, now));
+        self.is_merged = self.is_running();
+    }
+
+    /// Takes the result of a merge that has ended. Never blocks.
+    pub fn poll(&mut self) -> fjall::Result<()> {
+        if let Some((thread, began)) = self.running.take_if(|(thread, _)| thread.is_finished()) {
+            self.paused_until = Some(Instant::now() + PAUSE + began.elapsed());
+            let panicked = |_| io::Error::other("a merge has panicked");
+            self.is_merged &= thread.join().map_err(panicked)??;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Reclaimer {
+    fn drop(&mut self) {
+        if let Some((thread, _)) = self.running.take() {
+            let _ = thread.join();
+        }
+    }
+}
