@@ -7,6 +7,7 @@
 //! | know what each program does, and its exit statuses | [`programs`] |
 //! | connect nodes on several hosts | [`joining`] |
 //! | install, run as a service or in a container, stop, restart | [`operations`] |
+//! | upgrade, go back, know what stays compatible | [`upgrades`] |
 //! | encrypt, and keep strangers out | [`tls`] |
 //! | see whether the store is whole | [`status`] |
 //! | have alarms, metrics, a page in the browser | [`monitoring`] |
@@ -39,7 +40,7 @@ macro_rules! pages {
 }
 
 pages! {
-    all start programs joining operations tls status monitoring backup import durability clients services
+    all start programs joining operations upgrades tls status monitoring backup import durability clients services
     consistency failures clocks zones limits performance testing original design
     python work
 }

@@ -14,6 +14,19 @@
 //! }
 //! ```
 //!
+//! # What programs can build on
+//!
+//! | for | modules |
+//! |---|---|
+//! | clients of a store | [`client`], [`bulk`], [`status`] |
+//! | services of your own | [`handler`], [`node`], [`endpoint`], [`membership`], [`http`], [`shutdown`] |
+//! | a store inside a program | [`store`] |
+//! | programs | [`cli`], [`discover`], [`plural`] |
+//! | all of them | [`error`], [`location`], [`hash_ring`], [`rpc`], and the stubs [`locator`] and [`diststore`] |
+//!
+//! What this documentation shows of them keeps working; [`guide::upgrades`] has the exceptions for the
+//! stubs. Hidden items are public only for this crate's tests and programs, and may change.
+//!
 //! # The life of a `fetch`
 //!
 //! A client calls `fetch` at a node that does not hold the key. Each step names its file.
@@ -22,7 +35,7 @@
 //!    its size and time, over TCP or TLS (`rpc/stream.rs`).
 //! 2. `store/fast_path.rs` recognizes a complete `fetch` in the buffer and decodes it. Any other
 //!    call goes to the generated code and `store/handler.rs`.
-//! 3. `store/read.rs` loads the current [routing](store::rebalance::Routing) snapshot
+//! 3. `store/read.rs` loads the current routing snapshot
 //!    (`store/rebalance/routing.rs`). It names the placement that reads use: the current one
 //!    at rest; during a rebalance the one before, where all keys still are.
 //! 4. `store/placement.rs` computes the key's point, the first four bytes of its md5, and its
@@ -62,15 +75,15 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | [`sys`] | clocks, randomness, threads, locks, sockets: what a simulator replaces |
+//! | `sys` | clocks, randomness, threads, locks, sockets: what a simulator replaces |
 //! | [`location`] | addresses, which are the names of nodes |
 //! | [`hash_ring`] | the ring: who owns a key |
 //! | [`error`] | errors by their meaning for the caller |
 //! | [`shutdown`] | the request to stop, and the wait for it |
-//! | [`parallel`] | several calls at the same time |
+//! | `parallel` | several calls at the same time |
 //! | [`plural`] | numbers with their nouns |
 //! | [`membership`] | pure: who is a member, decided without sockets, clocks or threads |
-//! | [`retry`] | pauses with jitter |
+//! | `retry` | pauses with jitter |
 //! | [`rpc`] | sockets: the server, TLS, the four forms of calls to other nodes |
 //! | [`endpoint`] | a claimed port and the advertised address |
 //! | [`discover`] | finding a peer on this host |
@@ -90,7 +103,7 @@
 //!
 //! Everything is bounded: connections and messages ([`rpc::limits`]), keys, values and memory
 //! ([`store::limits`]), members and calls in flight ([`membership::config`]), and every wait.
-//! Nothing is written to disk unless a store has a data directory ([`store::durable`]). Without an
+//! Nothing is written to disk unless a store has a data directory ([`store::Directory`]). Without an
 //! [identity](rpc::tls::identity), everyone who can
 //! connect can call nearly everything; with one, everyone who has a certificate of the
 //! network's CA.
@@ -115,16 +128,19 @@ pub mod location;
 mod log_limit;
 pub mod membership;
 pub mod node;
+#[doc(hidden)]
 pub mod parallel;
 pub mod plural;
 #[doc(hidden)]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod programs;
+#[doc(hidden)]
 pub mod retry;
 pub mod rpc;
 pub mod shutdown;
 pub mod status;
 pub mod store;
+#[doc(hidden)]
 pub mod sys;
 
 #[path = "gen/diststore.rs"]

@@ -2,6 +2,9 @@
 //!
 //! A file that was cut off has lost its last line, so the first one has to announce it. Neither has a tab, a
 //! comma outside JSON, or a key: no pair looks like them.
+//!
+//! A dump has format 1. One that today's programs would misread must begin with `# storedump: format 2`,
+//! which they refuse. Write that line only where the new format is needed, and keep reading format 1.
 
 use crate::plural::counted;
 
@@ -14,6 +17,17 @@ const FORMS: [[&str; 3]; 2] = [
         "}",
     ],
 ];
+
+/// Refuses the line by which a dump announces a newer format.
+pub(super) fn check_format(line: &[u8]) -> Result<(), String> {
+    let number = line.strip_prefix(b"# storedump: format ");
+    match number.and_then(|number| str::from_utf8(number).ok()?.parse::<u32>().ok()) {
+        Some(format @ 2..) => Err(format!(
+            "the dump has format {format}; this version reads format 1: use a newer one"
+        )),
+        _ => Ok(()),
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mark {

@@ -5,7 +5,7 @@ use std::io::{BufRead, Read};
 use super::format::{Format, Pair, Parsed, ReadOptions};
 use super::json::{self, Object};
 use super::lines::{Lines, Sample, unreadable};
-use super::marks::{Mark, Tally};
+use super::marks::{Mark, Tally, check_format};
 use super::table::{Origin, Table};
 use super::text::Text;
 use super::tsv::BadLine;
@@ -95,6 +95,7 @@ impl<'a> Pairs<'a> {
             if !self.lines.advance().map_err(unreadable)? {
                 return Ok(self.tally.check(None).err().map(Err));
             }
+            check_format(&self.lines.text).map_err(Error::Usage)?;
             let parsed = match Mark::of(&self.lines.text) {
                 Some(mark) => self.tally.check(Some(mark)).map(|()| None),
                 None if self.lines.is_blank() => continue,
@@ -168,6 +169,10 @@ fn parser_of(
     options: &ReadOptions,
     warnings: &mut Vec<String>,
 ) -> Result<Parser, String> {
+    let mut first = sample.lines();
+    if first.advance().is_ok() {
+        check_format(&first.text)?;
+    }
     let origin = match (options.format, options.has_header) {
         (Some(Format::Tsv), Some(false)) => Origin::Dump,
         _ => Origin::of(sample),

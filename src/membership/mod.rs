@@ -125,13 +125,17 @@ mod table;
 pub mod tags;
 mod timers;
 
+#[doc(hidden)]
 pub use action::{Action, Failure, Outcome, Reply, Request, Token};
 pub use config::Config;
+#[doc(hidden)]
 pub use core::{Contact, Membership, Now};
 pub use event::{Event, EventKind, RejectReason};
 pub use gossip::Gossip;
 pub use member::{Member, Status};
+#[doc(hidden)]
 pub use merge::networks_fit;
 pub use rng::Rng;
+#[doc(hidden)]
 pub use table::{MemberTable, Merge};
 pub use tags::Tags;

@@ -15,10 +15,12 @@
 //! another one (`tunnel`).
 
 mod arguments;
+#[doc(hidden)]
 pub mod batcher;
 mod connections;
 pub mod dialer;
 pub mod dispatch;
+#[doc(hidden)]
 pub mod fanout;
 pub mod limits;
 mod message;

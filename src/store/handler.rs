@@ -25,7 +25,12 @@ use crate::plural::counted;
 use crate::rpc::dispatch::FastPath;
 use crate::sys::{Instant, thread};
 
-/// The service type of a store.
+/// The service type of a store. It also names the protocol between nodes, whose number is 1.
+///
+/// The protocol grows by optional fields, and by methods whose callers go on without them
+/// ([`Error::is_unknown_method`]). A change that older nodes cannot ignore needs another type,
+/// `diststore.Store.v2`, which all released nodes refuse to join. A network may take that name only when
+/// its last older node has left.
 pub const SERVICE: &str = "diststore.Store";
 
 /// How long a primary lets somebody wait for the end of a write.

@@ -73,6 +73,7 @@
 //! put to it as well and read from it first, without any promise (`legacy`).
 
 mod announcer;
+#[doc(hidden)]
 pub mod durable;
 mod execution;
 mod expiry;
@@ -81,43 +82,69 @@ mod finisher;
 mod full_owners;
 pub mod handler;
 mod handoff;
+#[doc(hidden)]
 pub mod key_writes;
 mod legacy;
 pub mod limits;
+#[doc(hidden)]
 pub mod list;
+#[doc(hidden)]
 pub mod network_scan;
 mod open_writes;
 mod outcomes;
+#[doc(hidden)]
 pub mod placement;
 mod primary;
+#[doc(hidden)]
 pub mod primary_clocks;
+#[doc(hidden)]
 pub mod quorum;
 mod read;
 mod read_forwarder;
+#[doc(hidden)]
 pub mod rebalance;
 mod rebalancer;
 mod recall;
+#[doc(hidden)]
 pub mod recent_writes;
 mod recovery;
 mod replica;
 mod replicator;
 mod scan;
 mod split;
+#[doc(hidden)]
 pub mod split_losses;
 pub(crate) mod status;
 #[allow(clippy::module_inception)]
 pub mod store;
 mod sweeper;
+#[doc(hidden)]
 pub mod table;
 mod throttle;
+#[doc(hidden)]
 pub mod types;
+#[doc(hidden)]
 pub mod unfinished_copies;
+#[doc(hidden)]
 pub mod versions;
 mod visible;
 mod watchdog;
+#[doc(hidden)]
 pub mod wire;
 mod write;
 pub(crate) mod write_forwarder;
 mod write_locks;
 mod write_retrier;
+#[doc(hidden)]
 pub mod write_sequence;
+
+// What the methods of a store and of its clients take and return. The hidden modules may move, but the
+// paths that `tests/released/interface.rs` imports stay.
+#[doc(inline)]
+pub use {
+    durable::{directory::Directory, engine::SyncMode},
+    placement::Key,
+    recent_writes::WriteOutcome,
+    types::{Mutation, Refusal},
+    versions::{Entry, Value},
+};

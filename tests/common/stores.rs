@@ -22,6 +22,7 @@ pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const AT_ONCE: Duration = Duration::from_millis(100);
 
 /// A network of `storeserver` nodes.
+#[derive(Default)]
 pub struct Stores {
     pub nodes: Vec<NodeProcess>,
     /// The nodes that clients may call.

@@ -13,6 +13,7 @@
 //! A journal is a sequence of batches, then zeros. A batch is a start (a tag, the number of its items,
 //! its sequence number), its items, and an end (a tag, the checksum of the items, a mark). These are
 //! fjall's, of its format 3. A database of another format is refused before anything else is read.
+//! To move to another, read both here, and raise the format of the [directory](super::directory).
 
 use std::fs::{self, File};
 use std::io;

@@ -149,6 +149,7 @@ impl Directory {
     }
 
     /// What keeps the entries.
+    #[doc(hidden)]
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }
@@ -164,12 +165,14 @@ impl Directory {
     }
 
     /// When [`note_use`](Directory::note_use) was called last before this process.
+    #[doc(hidden)]
     pub fn used_at(&self) -> Option<i64> {
         self.used_at
     }
 
     /// The node is a member of a settled network at this time, in milliseconds since 1970. To be called
     /// every few seconds.
+    #[doc(hidden)]
     pub fn note_use(&self, unix_millis: i64) {
         // If that fails, its keys are offered to nobody when it returns.
         let _ = self.lock.write_all_at(&unix_millis.to_be_bytes(), 0);
@@ -190,6 +193,7 @@ impl Directory {
     ///
     /// # Errors
     /// It cannot be written.
+    #[doc(hidden)]
     pub fn save(&self, state: &State) -> io::Result<()> {
         let new = self.path.join(NEW_STATE);
         let mut file = File::create(&new)?;

@@ -1,0 +1,208 @@
+//! Do the programs of a release and those of today work together?
+//!
+//! `THRIFTY_RELEASED` names a folder with the programs of the release.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use thrifty_p2p::endpoint::{BindOptions, Endpoint};
+use thrifty_p2p::handler::{BaseHandler, LocatorHandler, serve, service_chain};
+use thrifty_p2p::locator::LocatorSyncProcessor;
+use thrifty_p2p::node::Node;
+
+use crate::common::load::{
+    check_large_values, finish, put_large_values, run_for_a_while, start_load,
+};
+use crate::common::network::free_port;
+use crate::common::stores::{Stores, settle};
+use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run, run_with_input};
+
+/// The folder of the released programs. None, with a word, if there is none.
+fn released() -> Option<PathBuf> {
+    let folder = std::env::var_os("THRIFTY_RELEASED").filter(|folder| !folder.is_empty());
+    if folder.is_none() {
+        println!("skipped: THRIFTY_RELEASED names no folder of released programs");
+    }
+    folder.map(PathBuf::from)
+}
+
+fn today() -> &'static Path {
+    Path::new(program("storeserver")).parent().unwrap()
+}
+
+fn start(program: PathBuf, options: &[&str]) -> NodeProcess {
+    let mut command = Command::new(&program);
+    command.arg("--advertise=127.0.0.1").args(options);
+    let mut node = NodeProcess::spawn_command(command, format!("{program:?} {options:?}"));
+    node.wait_until_it_serves();
+    node
+}
+
+/// Commands in their order, each with its exit status and a part of what it prints.
+const SESSION: &[(&str, i32, &str)] = &[
+    ("storestatus --wait", 0, "settled, 1 copy"),
+    ("locationstatus --json", 0, "alive"),
+    ("storeput a apple", 0, ""),
+    ("storeput --if-absent a other", 5, ""),
+    ("storeput --ttl 1h b banana", 0, ""),
+    ("storeget a", 0, "apple"),
+    ("storeget --json b", 0, "banana"),
+    ("storestatus --explain a", 0, "127.0.0.1"),
+    ("storelist", 0, "a\nb\n"),
+    ("storedel --if-version 1 a", 5, ""),
+    ("storedel a", 0, ""),
+    ("storeget a", 1, ""),
+    ("storeget --no-such-option", 2, ""),
+];
+
+#[test]
+fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
+    let Some(old) = released() else { return };
+    for (nodes, clients) in [(&*old, today()), (today(), &*old)] {
+        let options = ["--port=0", "--bootstrap", "--replicas=1"];
+        let node = start(nodes.join("storeserver"), &options);
+        let call = |folder: &Path, line: &str, input: &str, status| {
+            let mut words = line.split(' ');
+            let mut command = Command::new(folder.join(words.next().unwrap()));
+            let output = pipe(
+                command.args(["-h", node.at()]).args(words),
+                input.as_bytes(),
+            );
+            assert_eq!(
+                output.status.code(),
+                Some(status),
+                "{command:?}: {output:?}"
+            );
+            String::from_utf8(output.stdout).unwrap()
+        };
+        for (line, status, part) in SESSION {
+            let printed = call(clients, line, "", *status);
+            assert!(printed.contains(part), "{line}: {printed}");
+        }
+        let dump = call(nodes, "storedump", "", 0);
+        call(clients, "storedel b", "", 0);
+        call(clients, "storeload -", &dump, 0);
+        assert!(call(clients, "storedump", "", 0).contains("b\tbanana\texpires="));
+    }
+}
+
+/// Restarts three released nodes one by one with today's program, and again with the released one,
+/// under a load in which no call may fail.
+fn upgrade_and_go_back(has_data: bool, on_split: &str) {
+    let Some(old) = released() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let ports = [(); 3].map(|()| free_port().to_string());
+    let mut stores = Stores::default();
+    let add = |stores: &mut Stores, folder: &Path, port: &str| {
+        let data = format!("--data={}/{port}", directory.path().display());
+        let mut options = vec!["--port", port, "--on-split", on_split];
+        options.extend(has_data.then_some(data.as_str()));
+        match stores.nodes.first() {
+            Some(peer) => options.extend(["-h", peer.at()]),
+            None => options.push("--bootstrap"),
+        }
+        let node = start(folder.join("storeserver"), &options);
+        if folder == old {
+            // With a directory it refuses calls until it has heard the others.
+            settle(stores.nodes.iter().chain([&node]));
+        }
+        stores.admit(node);
+        stores.settle();
+    };
+    ports.iter().for_each(|port| add(&mut stores, &old, port));
+    put_large_values(&stores);
+    let load = start_load(&stores, 2);
+    for folder in [today(), &old] {
+        for port in &ports {
+            run_for_a_while(&load);
+            let mut node = stores.interrupt(0);
+            assert!(node.wait().success());
+            eventually("its calls end", SOON, || {
+                !stores.callable.exclude(&node.location)
+            });
+            add(&mut stores, folder, port);
+        }
+    }
+    run_for_a_while(&load);
+    finish("an upgrade and back", load, &stores);
+    check_large_values(&stores);
+}
+
+#[test]
+fn a_rolling_upgrade_and_the_way_back_refuse_no_call_in_memory() {
+    upgrade_and_go_back(false, "continue");
+}
+
+#[test]
+fn a_rolling_upgrade_and_the_way_back_refuse_no_call_with_directories() {
+    upgrade_and_go_back(true, "continue");
+}
+
+#[test]
+fn a_rolling_upgrade_and_the_way_back_refuse_no_call_where_splits_stop() {
+    upgrade_and_go_back(true, "stop");
+}
+
+/// A node of a protocol that today's nodes cannot speak (see `store::handler::SERVICE`).
+#[derive(Clone)]
+struct Future(Node);
+
+const FUTURE: &str = "diststore.Store.v2";
+
+impl BaseHandler for Future {
+    fn endpoint(&self) -> &Endpoint {
+        self.0.endpoint()
+    }
+
+    fn service_types(&self) -> Vec<String> {
+        service_chain(&[FUTURE])
+    }
+}
+
+impl LocatorHandler for Future {
+    fn node(&self) -> &Node {
+        &self.0
+    }
+}
+
+#[test]
+fn a_node_refuses_a_network_of_a_newer_protocol() {
+    let advertise = Some("127.0.0.1".parse().unwrap());
+    let node = Node::bind(
+        &BindOptions {
+            advertise,
+            ..BindOptions::at(0..=0)
+        },
+        FUTURE,
+    )
+    .unwrap();
+    let (future, at) = (Future(node.clone()), [node.location().clone()]);
+    let server = std::thread::spawn(move || serve(future, LocatorSyncProcessor::new, &at));
+    eventually("it serves", SOON, || node.has_joined());
+    let options = [
+        "--port=0",
+        "--advertise=127.0.0.1",
+        "-h",
+        node.location().name(),
+    ];
+    let mut joiner = NodeProcess::spawn("storeserver", &options);
+    assert!(!joiner.wait().success());
+    joiner.wait_for("a network of diststore.Store.v2, not of diststore.Store");
+    node.endpoint().shutdown().request();
+    server.join().unwrap().unwrap();
+}
+
+#[test]
+fn a_dump_of_a_newer_format_is_refused() {
+    let node = NodeProcess::start("storeserver", &["--bootstrap", "--advertise=127.0.0.1"]);
+    for rest in ["key\tvalue\n", "anything else\n"] {
+        let dump = format!("# storedump: format 2\n{rest}");
+        let loaded = run_with_input("storeload", &["-h", node.at(), "-"], dump.as_bytes());
+        let (status, why) = ended(&loaded);
+        assert!(status == Some(2) && why.contains("has format 2"), "{why}");
+    }
+    assert_eq!(
+        run("storeget", &["-h", node.at(), "key"]).status.code(),
+        Some(1)
+    );
+}
