@@ -8,6 +8,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard};
 
 use thrifty_p2p::store::durable::engine::{Engine, OnStored};
+use thrifty_p2p::store::durable::room::Room;
 use thrifty_p2p::store::durable::row::{Change, decode};
 
 use crate::kernel::{below, ms, one_in, sleep, up_to};
@@ -22,6 +23,8 @@ pub enum Health {
     Failing,
     /// A sync returns without having done anything. No store survives that.
     Lying,
+    /// Less than the reserve is free.
+    Full,
 }
 
 #[derive(Default)]
@@ -78,6 +81,14 @@ impl Engine for Disk {
             _ => apply(&mut contents.synced, std::mem::take(&mut contents.unsynced)),
         }
         Ok(())
+    }
+
+    fn room(&self) -> io::Result<Room> {
+        let (free, reserve) = (32 << 20, 64 << 20);
+        Ok(match self.contents().health {
+            Health::Full => Room { free, reserve },
+            _ => Room::UNLIMITED,
+        })
     }
 
     /// Syncs what it has found, as the real engine does.

@@ -1,4 +1,5 @@
 //! The worlds. Each test is one, and runs under several seeds.
 
+mod full_disks;
 mod random;
 mod simulator;

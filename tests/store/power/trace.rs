@@ -44,6 +44,14 @@ pub fn events(trace: &str, directory: &Path, acks: &Path) -> Vec<Event> {
             continue;
         };
         let call = call.trim_start();
+        // At its start: another thread may get the descriptor before the call has ended.
+        if let Some(rest) = call.strip_prefix("close(") {
+            let file = rest
+                .split([')', ' '])
+                .next()
+                .and_then(|file| file.parse().ok());
+            open.remove(&file.unwrap_or(-1));
+        }
         if let Some(start) = call.strip_suffix(" <unfinished ...>") {
             unfinished.insert(thread, (start.to_owned(), events.len()));
             continue;
@@ -96,7 +104,6 @@ pub fn events(trace: &str, directory: &Path, acks: &Path) -> Vec<Event> {
                     },
                 );
             }
-            "close" => drop(open.remove(&file)),
             "fcntl" if arguments.contains("F_DUPFD") => {
                 assert!(
                     !open.contains_key(&file),
@@ -104,8 +111,9 @@ pub fn events(trace: &str, directory: &Path, acks: &Path) -> Vec<Event> {
                     open[&file].path.display()
                 );
             }
-            "fcntl" => (),
-            "fallocate" => assert!(open[&file].path.ends_with("rows.ballast")),
+            "close" | "fcntl" => (),
+            // Only the ballast, which is beside the directory.
+            "fallocate" => assert!(!open.contains_key(&file)),
             "lseek" => {
                 if let Some(open) = open.get_mut(&file) {
                     open.offset = result as u64;
