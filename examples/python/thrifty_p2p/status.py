@@ -57,7 +57,7 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
             answers.append(stats)
         elif not is_unknown_method(stats.__cause__):
             nodes[name] = None
-    replicas = max([1, *(stats.replicas for stats in answers)])
+    replicas = max([1, *(stats.replicas or 1 for stats in answers)])
     copies = min(replicas, len(nodes))
     out_of_reach = sorted({name_of(location) for stats in answers for location in stats.silent})
     is_settled = all(node and node.is_settled for node in nodes.values())

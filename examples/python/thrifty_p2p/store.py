@@ -22,7 +22,7 @@ from .tls import Tls
 
 MAX_KEY = 65_531
 MAX_PAGE = 65_536  # keys
-MAX_BATCH_KEYS = 4096
+MAX_BATCH_KEYS = 512  # they share one timeout, and a busy node must copy them within a second
 MAX_BATCH_BYTES = 1024 * 1024  # unless one pair is larger
 ITEMS = 256  # values that `items` holds at a time
 MAX_TTL = 1e15  # seconds; their milliseconds fit into 64 bits

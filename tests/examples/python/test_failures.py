@@ -16,6 +16,7 @@ from nodes import IS_LONG, SOON, Case, eventually
 from thrifty_p2p import Conflict, Refused, Store, Unavailable
 from thrifty_p2p.connection import Stream
 from thrifty_p2p.gen.diststore.Store import Client
+from thrifty_p2p.gen.diststore.ttypes import NodeStats
 
 
 class FailureTest(Case):
@@ -102,6 +103,12 @@ class FailureTest(Case):
         self.node("--bootstrap", at=first)
         store.close()
         self.assertEqual(list(store.members()), [second])
+
+    def test_a_store_is_not_safe_while_a_node_does_not_know_its_replicas_yet(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        joining = NodeStats(keys=0, bytes=0, serving=False, silent=[])
+        with patch.object(Client, "stats", return_value=joining):
+            self.assertFalse(store.status().is_safe)
 
     def test_a_silent_peer_is_given_up(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:

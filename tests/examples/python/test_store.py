@@ -46,12 +46,12 @@ class StoreTest(Case):
         self.assertTrue(store.get_many(["a", "none", "b"]) == [value, None, value])
 
     def test_more_keys_than_fit_into_a_call_are_written_listed_and_deleted(self) -> None:
-        store, keys = Store(self.three()[0]), [b"k%04d" % number for number in range(4200)]
+        store, keys = Store(self.three()[0]), [b"k%04d" % number for number in range(600)]
         store.put_many([(keys[0], b"replaced"), (b"other", b""), *zip(keys, keys)])
         self.assertEqual(store.get_many(keys), keys)
         whole_page = store.page
         with patch.object(
-            store, "page", side_effect=lambda *where: whole_page(where[0], where[1], 2000)
+            store, "page", side_effect=lambda *where: whole_page(where[0], where[1], 250)
         ) as page:
             self.assertEqual((list(store.keys("k")), page.call_count), (keys, 3))
         self.assertEqual(store.delete_many([*keys[:50], b"none"]), 50)
