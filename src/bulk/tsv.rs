@@ -156,9 +156,13 @@ pub fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<boo
 }
 
 pub(super) fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
+    if memchr::memchr3(b'\\', b'\t', b'\r', text).is_none() {
+        return Ok(text.into());
+    }
+    let is_special = |byte: &u8| matches!(byte, b'\\' | b'\t' | b'\r');
     let mut bytes = Vec::new();
     let mut rest = text;
-    while let Some(at) = memchr::memchr3(b'\\', b'\t', b'\r', rest) {
+    while let Some(at) = rest.iter().position(is_special) {
         bytes.extend_from_slice(&rest[..at]);
         match rest[at] {
             b'\t' => return Err(BadLine::SecondTab),
@@ -169,9 +173,6 @@ pub(super) fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
                 rest = after;
             }
         }
-    }
-    if rest.len() == text.len() {
-        return Ok(text.into());
     }
     bytes.extend_from_slice(rest);
     Ok(bytes.into())
