@@ -1,6 +1,6 @@
 //! `locatekeys`: prints the owner of each key, or the keys that one node owns.
 //!
-//! One thread reads keys into the [`Listing`]. The main thread flushes it, so that keys of a slow input
+//! One thread reads keys into the `Listing`. The main thread flushes it, so that keys of a slow input
 //! come out in time, and tells it when the members have changed. One lock guards the listing with its
 //! output; no call is made under it.
 
