@@ -20,6 +20,7 @@
 //! | know what reads and writes promise; conditions, expiry | [`consistency`] |
 //! | know what happens when nodes die, hang or are split | [`failures`] |
 //! | know what a wrong clock or a suspend does | [`clocks`] |
+//! | let only one side of a split serve | [`splits`] |
 //! | spread copies over racks or buildings | [`zones`] |
 //! | look up a limit | [`limits`] |
 //! | compare and measure its speed | [`performance`] |
@@ -41,6 +42,6 @@ macro_rules! pages {
 
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
-    consistency failures clocks zones limits performance testing original design
+    consistency failures clocks splits zones limits performance testing original design
     python work
 }

@@ -144,6 +144,12 @@ pub trait LocatorHandler: BaseHandler {
         self.node().remove(location);
     }
 
+    /// An operator says that a member which is out of reach never returns. False if there is no such
+    /// member. Called by the server; may block briefly.
+    fn declare_member_gone(&self, location: &Location) -> bool {
+        self.node().declare_gone(location)
+    }
+
     /// All nodes on the ring, sorted. Called by the server; must not block, because legacy nodes
     /// and clients wait for it.
     fn get_all(&self) -> Vec<Location> {

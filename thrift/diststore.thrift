@@ -205,6 +205,82 @@ struct StatusReply {
     2: optional PlacementHistory history,
 }
 
+/** A member of a store that stops in splits. */
+struct Seat {
+    /** A random number: of its data directory if it `is_durable`, else of its process. */
+    1: i64 voter,
+    2: NodeId node,
+    3: bool is_durable,
+    /** It votes, but is not in the placement. */
+    4: bool is_leaving,
+}
+
+/** Orders configurations, field by field. Voters are compared without a sign. */
+struct Stamp {
+    1: i64 era,
+    2: i64 epoch,
+    3: i64 founder,
+}
+
+/** The members of one epoch, which choose the next ones. Without seats, placements follow gossip. */
+struct Configuration {
+    1: Stamp stamp,
+    2: list<Seat> seats,
+    /** Dropped since the store was last settled; they may return with keys. */
+    3: list<Seat> absent,
+}
+
+/** Orders the attempts to choose a configuration. */
+struct Ballot {
+    1: i64 round,
+    2: i64 voter,
+}
+
+/** A member's state in the Paxos that chooses the next configuration. */
+struct Vote {
+    1: Ballot promised,
+    2: optional Ballot accepted_in,
+    3: optional Configuration accepted,
+}
+
+/** A node's part in the consensus. Fields from 7 on are about the configuration of `stamp`. */
+struct Report {
+    1: string network,
+    /** The seat that the sender has or wants. */
+    2: Seat sender,
+    /** The generation of its record in the membership. */
+    3: i64 gossip_generation,
+    /** Its process ends. */
+    4: bool is_goodbye,
+    5: Stamp stamp,
+    /** Absent if the receiver is known to have it. */
+    6: optional Configuration configuration,
+    7: Vote vote,
+    /** The sender's grants have expired to all whom the accepted configuration drops. */
+    8: bool vote_counts,
+    /** Voters with which it has had no contact for long. */
+    9: list<i64> unheard,
+    /** Processes that have ended, and whose voters may return. */
+    10: list<NodeId> exited,
+    /** Processes that have ended with their voters. */
+    11: list<NodeId> lost,
+    /** Members that an operator has declared gone. */
+    12: list<NodeId> declared,
+    /** While placements follow gossip: the last one in which the sender has served. */
+    13: list<NodeId> served,
+    /** In a reply: the caller may count on the sender for two seconds from its call. */
+    14: bool grants,
+}
+
+/** The file `promises` of a data directory. */
+struct Promises {
+    1: string network,
+    2: i64 voter,
+    3: i64 generation,
+    4: Configuration configuration,
+    5: Vote vote,
+}
+
 /** Where the copying of a table resumes: in this stripe, after this key of it. Keys are
  * ordered by their points, those of one point by their bytes. */
 struct Cursor {
@@ -456,9 +532,11 @@ service Store extends locator.Locator {
     list<ReadResult> fetch_as_owner(1: list<binary> keys, 2: i64 placement_id) throws (1: Refused refused),
     /**
      * Does the callee have that placement too, with this member in it? If so it confirms no node
-     * without this member for two seconds. Asked where splits stop a store.
+     * without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
      */
     bool confirm(1: NodeId member, 2: i64 placement_id) throws (1: Refused refused),
+    /** Exchanges votes and leases, where splits stop a store. */
+    Report report(1: Report report) throws (1: Refused refused),
     /** Exchanges the state of the rebalance. */
     StatusReply rebalance_status(1: RebalanceStatus status, 2: bool wants_history) throws (1: Refused refused),
     /** Copies a page of what the puller owns. */

@@ -2023,6 +2023,930 @@ impl Default for StatusReply {
 }
 
 //
+// Seat
+//
+
+/// A member of a store that stops in splits.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Seat {
+  /// A random number: of its data directory if it `is_durable`, else of its process.
+  pub voter: Option<i64>,
+  pub node: Option<NodeId>,
+  pub is_durable: Option<bool>,
+  /// It votes, but is not in the placement.
+  pub is_leaving: Option<bool>,
+}
+
+impl Seat {
+  pub fn new<F1, F2, F3, F4>(voter: F1, node: F2, is_durable: F3, is_leaving: F4) -> Seat where F1: Into<Option<i64>>, F2: Into<Option<NodeId>>, F3: Into<Option<bool>>, F4: Into<Option<bool>> {
+    Seat {
+      voter: voter.into(),
+      node: node.into(),
+      is_durable: is_durable.into(),
+      is_leaving: is_leaving.into(),
+    }
+  }
+}
+
+impl TSerializable for Seat {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Seat> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<NodeId> = None;
+    let mut f_3: Option<bool> = Some(false);
+    let mut f_4: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Seat {
+      voter: f_1,
+      node: f_2,
+      is_durable: f_3,
+      is_leaving: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Seat");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.voter {
+      o_prot.write_field_begin(&TFieldIdentifier::new("voter", TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.node {
+      o_prot.write_field_begin(&TFieldIdentifier::new("node", TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_durable {
+      o_prot.write_field_begin(&TFieldIdentifier::new("is_durable", TType::Bool, 3))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_leaving {
+      o_prot.write_field_begin(&TFieldIdentifier::new("is_leaving", TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Seat {
+  fn default() -> Self {
+    Seat{
+      voter: Some(0),
+      node: None,
+      is_durable: Some(false),
+      is_leaving: Some(false),
+    }
+  }
+}
+
+//
+// Stamp
+//
+
+/// Orders configurations, field by field. Voters are compared without a sign.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Stamp {
+  pub era: Option<i64>,
+  pub epoch: Option<i64>,
+  pub founder: Option<i64>,
+}
+
+impl Stamp {
+  pub fn new<F1, F2, F3>(era: F1, epoch: F2, founder: F3) -> Stamp where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>> {
+    Stamp {
+      era: era.into(),
+      epoch: epoch.into(),
+      founder: founder.into(),
+    }
+  }
+}
+
+impl TSerializable for Stamp {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Stamp> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Stamp {
+      era: f_1,
+      epoch: f_2,
+      founder: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Stamp");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.era {
+      o_prot.write_field_begin(&TFieldIdentifier::new("era", TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.epoch {
+      o_prot.write_field_begin(&TFieldIdentifier::new("epoch", TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.founder {
+      o_prot.write_field_begin(&TFieldIdentifier::new("founder", TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Stamp {
+  fn default() -> Self {
+    Stamp{
+      era: Some(0),
+      epoch: Some(0),
+      founder: Some(0),
+    }
+  }
+}
+
+//
+// Configuration
+//
+
+/// The members of one epoch, which choose the next ones. Without seats, placements follow gossip.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Configuration {
+  pub stamp: Option<Stamp>,
+  pub seats: Option<Vec<Seat>>,
+  /// Dropped since the store was last settled; they may return with keys.
+  pub absent: Option<Vec<Seat>>,
+}
+
+impl Configuration {
+  pub fn new<F1, F2, F3>(stamp: F1, seats: F2, absent: F3) -> Configuration where F1: Into<Option<Stamp>>, F2: Into<Option<Vec<Seat>>>, F3: Into<Option<Vec<Seat>>> {
+    Configuration {
+      stamp: stamp.into(),
+      seats: seats.into(),
+      absent: absent.into(),
+    }
+  }
+}
+
+impl TSerializable for Configuration {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Configuration> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Stamp> = None;
+    let mut f_2: Option<Vec<Seat>> = Some(Vec::new());
+    let mut f_3: Option<Vec<Seat>> = Some(Vec::new());
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Stamp::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_8 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_8);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_9 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_9);
+          }
+          i_prot.read_list_end()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Configuration {
+      stamp: f_1,
+      seats: f_2,
+      absent: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Configuration");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.stamp {
+      o_prot.write_field_begin(&TFieldIdentifier::new("stamp", TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.seats {
+      o_prot.write_field_begin(&TFieldIdentifier::new("seats", TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.absent {
+      o_prot.write_field_begin(&TFieldIdentifier::new("absent", TType::List, 3))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Configuration {
+  fn default() -> Self {
+    Configuration{
+      stamp: None,
+      seats: Some(Vec::new()),
+      absent: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// Ballot
+//
+
+/// Orders the attempts to choose a configuration.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Ballot {
+  pub round: Option<i64>,
+  pub voter: Option<i64>,
+}
+
+impl Ballot {
+  pub fn new<F1, F2>(round: F1, voter: F2) -> Ballot where F1: Into<Option<i64>>, F2: Into<Option<i64>> {
+    Ballot {
+      round: round.into(),
+      voter: voter.into(),
+    }
+  }
+}
+
+impl TSerializable for Ballot {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Ballot> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Ballot {
+      round: f_1,
+      voter: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Ballot");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.round {
+      o_prot.write_field_begin(&TFieldIdentifier::new("round", TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.voter {
+      o_prot.write_field_begin(&TFieldIdentifier::new("voter", TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Ballot {
+  fn default() -> Self {
+    Ballot{
+      round: Some(0),
+      voter: Some(0),
+    }
+  }
+}
+
+//
+// Vote
+//
+
+/// A member's state in the Paxos that chooses the next configuration.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Vote {
+  pub promised: Option<Ballot>,
+  pub accepted_in: Option<Ballot>,
+  pub accepted: Option<Configuration>,
+}
+
+impl Vote {
+  pub fn new<F1, F2, F3>(promised: F1, accepted_in: F2, accepted: F3) -> Vote where F1: Into<Option<Ballot>>, F2: Into<Option<Ballot>>, F3: Into<Option<Configuration>> {
+    Vote {
+      promised: promised.into(),
+      accepted_in: accepted_in.into(),
+      accepted: accepted.into(),
+    }
+  }
+}
+
+impl TSerializable for Vote {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Vote> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Ballot> = None;
+    let mut f_2: Option<Ballot> = None;
+    let mut f_3: Option<Configuration> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Ballot::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Ballot::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = Configuration::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Vote {
+      promised: f_1,
+      accepted_in: f_2,
+      accepted: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Vote");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.promised {
+      o_prot.write_field_begin(&TFieldIdentifier::new("promised", TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.accepted_in {
+      o_prot.write_field_begin(&TFieldIdentifier::new("accepted_in", TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.accepted {
+      o_prot.write_field_begin(&TFieldIdentifier::new("accepted", TType::Struct, 3))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Vote {
+  fn default() -> Self {
+    Vote{
+      promised: None,
+      accepted_in: None,
+      accepted: None,
+    }
+  }
+}
+
+//
+// Report
+//
+
+/// A node's part in the consensus. Fields from 7 on are about the configuration of `stamp`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Report {
+  pub network: Option<String>,
+  /// The seat that the sender has or wants.
+  pub sender: Option<Seat>,
+  /// The generation of its record in the membership.
+  pub gossip_generation: Option<i64>,
+  /// Its process ends.
+  pub is_goodbye: Option<bool>,
+  pub stamp: Option<Stamp>,
+  /// Absent if the receiver is known to have it.
+  pub configuration: Option<Configuration>,
+  pub vote: Option<Vote>,
+  /// The sender's grants have expired to all whom the accepted configuration drops.
+  pub vote_counts: Option<bool>,
+  /// Voters with which it has had no contact for long.
+  pub unheard: Option<Vec<i64>>,
+  /// Processes that have ended, and whose voters may return.
+  pub exited: Option<Vec<NodeId>>,
+  /// Processes that have ended with their voters.
+  pub lost: Option<Vec<NodeId>>,
+  /// Members that an operator has declared gone.
+  pub declared: Option<Vec<NodeId>>,
+  /// While placements follow gossip: the last one in which the sender has served.
+  pub served: Option<Vec<NodeId>>,
+  /// In a reply: the caller may count on the sender for two seconds from its call.
+  pub grants: Option<bool>,
+}
+
+impl Report {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>> {
+    Report {
+      network: network.into(),
+      sender: sender.into(),
+      gossip_generation: gossip_generation.into(),
+      is_goodbye: is_goodbye.into(),
+      stamp: stamp.into(),
+      configuration: configuration.into(),
+      vote: vote.into(),
+      vote_counts: vote_counts.into(),
+      unheard: unheard.into(),
+      exited: exited.into(),
+      lost: lost.into(),
+      declared: declared.into(),
+      served: served.into(),
+      grants: grants.into(),
+    }
+  }
+}
+
+impl TSerializable for Report {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Report> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = Some("".to_owned());
+    let mut f_2: Option<Seat> = None;
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<Stamp> = None;
+    let mut f_6: Option<Configuration> = None;
+    let mut f_7: Option<Vote> = None;
+    let mut f_8: Option<bool> = Some(false);
+    let mut f_9: Option<Vec<i64>> = Some(Vec::new());
+    let mut f_10: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_11: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_12: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_13: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_14: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Seat::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = Stamp::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = Configuration::read_from_in_protocol(i_prot)?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = Vote::read_from_in_protocol(i_prot)?;
+          f_7 = Some(val);
+        },
+        8 => {
+          let val = i_prot.read_bool()?;
+          f_8 = Some(val);
+        },
+        9 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_10 = i_prot.read_i64()?;
+            val.push(list_elem_10);
+          }
+          i_prot.read_list_end()?;
+          f_9 = Some(val);
+        },
+        10 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_11 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_11);
+          }
+          i_prot.read_list_end()?;
+          f_10 = Some(val);
+        },
+        11 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_12 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
+          }
+          i_prot.read_list_end()?;
+          f_11 = Some(val);
+        },
+        12 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_13);
+          }
+          i_prot.read_list_end()?;
+          f_12 = Some(val);
+        },
+        13 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_14);
+          }
+          i_prot.read_list_end()?;
+          f_13 = Some(val);
+        },
+        14 => {
+          let val = i_prot.read_bool()?;
+          f_14 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Report {
+      network: f_1,
+      sender: f_2,
+      gossip_generation: f_3,
+      is_goodbye: f_4,
+      stamp: f_5,
+      configuration: f_6,
+      vote: f_7,
+      vote_counts: f_8,
+      unheard: f_9,
+      exited: f_10,
+      lost: f_11,
+      declared: f_12,
+      served: f_13,
+      grants: f_14,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Report");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 1))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.sender {
+      o_prot.write_field_begin(&TFieldIdentifier::new("sender", TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.gossip_generation {
+      o_prot.write_field_begin(&TFieldIdentifier::new("gossip_generation", TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_goodbye {
+      o_prot.write_field_begin(&TFieldIdentifier::new("is_goodbye", TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.stamp {
+      o_prot.write_field_begin(&TFieldIdentifier::new("stamp", TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.configuration {
+      o_prot.write_field_begin(&TFieldIdentifier::new("configuration", TType::Struct, 6))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.vote {
+      o_prot.write_field_begin(&TFieldIdentifier::new("vote", TType::Struct, 7))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.vote_counts {
+      o_prot.write_field_begin(&TFieldIdentifier::new("vote_counts", TType::Bool, 8))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.unheard {
+      o_prot.write_field_begin(&TFieldIdentifier::new("unheard", TType::List, 9))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.exited {
+      o_prot.write_field_begin(&TFieldIdentifier::new("exited", TType::List, 10))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.lost {
+      o_prot.write_field_begin(&TFieldIdentifier::new("lost", TType::List, 11))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.declared {
+      o_prot.write_field_begin(&TFieldIdentifier::new("declared", TType::List, 12))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.served {
+      o_prot.write_field_begin(&TFieldIdentifier::new("served", TType::List, 13))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.grants {
+      o_prot.write_field_begin(&TFieldIdentifier::new("grants", TType::Bool, 14))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Report {
+  fn default() -> Self {
+    Report{
+      network: Some("".to_owned()),
+      sender: None,
+      gossip_generation: Some(0),
+      is_goodbye: Some(false),
+      stamp: None,
+      configuration: None,
+      vote: None,
+      vote_counts: Some(false),
+      unheard: Some(Vec::new()),
+      exited: Some(Vec::new()),
+      lost: Some(Vec::new()),
+      declared: Some(Vec::new()),
+      served: Some(Vec::new()),
+      grants: Some(false),
+    }
+  }
+}
+
+//
+// Promises
+//
+
+/// The file `promises` of a data directory.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Promises {
+  pub network: Option<String>,
+  pub voter: Option<i64>,
+  pub generation: Option<i64>,
+  pub configuration: Option<Configuration>,
+  pub vote: Option<Vote>,
+}
+
+impl Promises {
+  pub fn new<F1, F2, F3, F4, F5>(network: F1, voter: F2, generation: F3, configuration: F4, vote: F5) -> Promises where F1: Into<Option<String>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<Configuration>>, F5: Into<Option<Vote>> {
+    Promises {
+      network: network.into(),
+      voter: voter.into(),
+      generation: generation.into(),
+      configuration: configuration.into(),
+      vote: vote.into(),
+    }
+  }
+}
+
+impl TSerializable for Promises {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Promises> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = Some("".to_owned());
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<Configuration> = None;
+    let mut f_5: Option<Vote> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = Configuration::read_from_in_protocol(i_prot)?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = Vote::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Promises {
+      network: f_1,
+      voter: f_2,
+      generation: f_3,
+      configuration: f_4,
+      vote: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("Promises");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 1))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.voter {
+      o_prot.write_field_begin(&TFieldIdentifier::new("voter", TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.generation {
+      o_prot.write_field_begin(&TFieldIdentifier::new("generation", TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.configuration {
+      o_prot.write_field_begin(&TFieldIdentifier::new("configuration", TType::Struct, 4))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.vote {
+      o_prot.write_field_begin(&TFieldIdentifier::new("vote", TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Promises {
+  fn default() -> Self {
+    Promises{
+      network: Some("".to_owned()),
+      voter: Some(0),
+      generation: Some(0),
+      configuration: None,
+      vote: None,
+    }
+  }
+}
+
+//
 // Cursor
 //
 
@@ -2167,8 +3091,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_8 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_8);
+            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -2181,8 +3105,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_9 = i_prot.read_i64()?;
-            val.push(list_elem_9);
+            let list_elem_16 = i_prot.read_i64()?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -2307,8 +3231,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_10 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_10);
+            let list_elem_17 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -2325,8 +3249,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_11 = i_prot.read_i32()?;
-            val.push(list_elem_11);
+            let list_elem_18 = i_prot.read_i32()?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -2591,8 +3515,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_12 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_12);
+            let list_elem_19 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3023,8 +3947,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_13 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
+            let list_elem_20 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -3041,8 +3965,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_14);
+            let list_elem_21 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -3063,8 +3987,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
+            let list_elem_22 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_17 = Some(val);
@@ -3285,8 +4209,8 @@ impl TSerializable for Topology {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_16);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3299,8 +4223,8 @@ impl TSerializable for Topology {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -3518,8 +4442,8 @@ impl TSerializable for KeyPage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = ListedKey::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_18);
+            let list_elem_25 = ListedKey::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3696,8 +4620,8 @@ impl TSerializable for ScannedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = ListedKey::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
+            let list_elem_26 = ListedKey::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3898,8 +4822,10 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// What the callee holds for each key as an owner in that placement.
   fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
   /// Does the callee have that placement too, with this member in it? If so it confirms no node
-  /// without this member for two seconds. Asked where splits stop a store.
+  /// without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
   fn confirm(&mut self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
+  /// Exchanges votes and leases, where splits stop a store.
+  fn report(&mut self, report: Report) -> thrift::Result<Report>;
   /// Exchanges the state of the rebalance.
   fn rebalance_status(&mut self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
   /// Copies a page of what the puller owns.
@@ -4412,6 +5338,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn report(&mut self, report: Report) -> thrift::Result<Report> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("report", TMessageType::Call, self.sequence_number());
+        let call_args = StoreReportArgs { report };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("report", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreReportResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn rebalance_status(&mut self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply> {
     (
       {
@@ -4601,8 +5554,10 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// What the callee holds for each key as an owner in that placement.
   fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
   /// Does the callee have that placement too, with this member in it? If so it confirms no node
-  /// without this member for two seconds. Asked where splits stop a store.
+  /// without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
   fn handle_confirm(&self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
+  /// Exchanges votes and leases, where splits stop a store.
+  fn handle_report(&self, report: Report) -> thrift::Result<Report>;
   /// Exchanges the state of the rebalance.
   fn handle_rebalance_status(&self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
   /// Copies a page of what the puller owns.
@@ -4679,6 +5634,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_confirm(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_confirm(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_report(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_report(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_rebalance_status(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_rebalance_status(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -5749,6 +6707,66 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_report<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreReportArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_report(args.report) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("report", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreReportResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreReportResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("report", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("report", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("report", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("report", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_rebalance_status<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreRebalanceStatusArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_rebalance_status(args.status, args.wants_history) {
@@ -6062,6 +7080,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "confirm" => {
         self.process_confirm(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "report" => {
+        self.process_report(message_ident.sequence_number, i_prot, o_prot)
       },
       "rebalance_status" => {
         self.process_rebalance_status(message_ident.sequence_number, i_prot, o_prot)
@@ -7007,8 +8028,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_27 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7083,8 +8104,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_28 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -7152,8 +8173,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = i_prot.read_bytes()?;
-            val.push(list_elem_22);
+            let list_elem_29 = i_prot.read_bytes()?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7228,8 +8249,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_30 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -7717,8 +8738,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_31 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7871,8 +8892,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_32 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -8151,8 +9172,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_33 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8227,8 +9248,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_34 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8298,8 +9319,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = i_prot.read_bytes()?;
-            val.push(list_elem_28);
+            let list_elem_35 = i_prot.read_bytes()?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8383,8 +9404,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_36 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8552,6 +9573,131 @@ impl StoreConfirmResult {
     if let Some(fld_var) = self.result_value {
       o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreReportArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreReportArgs {
+  report: Report,
+}
+
+impl StoreReportArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreReportArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Report> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Report::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreReportArgs.report", &f_1)?;
+    let ret = StoreReportArgs {
+      report: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("report_args");
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new("report", TType::Struct, 1))?;
+    self.report.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreReportResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreReportResult {
+  result_value: Option<Report>,
+  refused: Option<Refused>,
+}
+
+impl StoreReportResult {
+  fn ok_or(self) -> thrift::Result<Report> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreReport"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreReportResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Report> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = Report::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreReportResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("StoreReportResult");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {

@@ -91,7 +91,7 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
 
     fn handle_declare_gone(&self, location: locator::Location) -> thrift::Result<bool> {
         let location = Location::try_from(&location).map_err(|e| e.to_string())?;
-        Ok(self.node().declare_gone(&location))
+        Ok(self.declare_member_gone(&location))
     }
 
     fn handle_events(&self, after: i64, timeout_ms: i32) -> thrift::Result<locator::Events> {

@@ -153,6 +153,12 @@ impl Node {
         status.is_none_or(|status| status == Status::Down)
     }
 
+    /// Is this location a member that is suspected or down?
+    pub(crate) fn is_doubted(&self, location: &Location) -> bool {
+        let status = self.read(|membership| membership.status_of(location));
+        matches!(status, Some(Status::Suspect | Status::Down))
+    }
+
     /// Is this a legacy node?
     pub(crate) fn is_legacy(&self, location: &Location) -> bool {
         self.read(|membership| membership.is_legacy(location))
@@ -238,6 +244,17 @@ impl Node {
     /// running. 0 if they never have.
     pub(crate) fn cut_off_at(&self) -> i64 {
         self.shared.state.lock().cut_off_at
+    }
+
+    /// The processes that are down and proven to have ended, each with its generation.
+    pub(crate) fn ended(&self) -> Vec<(Location, i64)> {
+        self.read(|membership| {
+            let down = membership.members().filter(|it| it.status == Status::Down);
+            let ended = down.filter(|it| membership.silent().all(|(at, _)| *at != it.location));
+            ended
+                .map(|it| (it.location.clone(), it.generation))
+                .collect()
+        })
     }
 
     /// The members that do not reply to this node, but to others. Never blocks.

@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
-use log::debug;
+use log::{debug, warn};
 
+use super::consensus::waits_for;
 use super::placement::NodeId;
 use super::rebalance::{Phase, PlacementHistory, RebalanceStatus};
 use super::store::Store;
@@ -35,7 +36,7 @@ type Announced = (u64, Phase, bool);
 impl Store {
     /// The announcer's thread, until the store stops.
     pub(super) fn announce_loop(&self) {
-        let mut announced: Option<Announced> = None;
+        let (mut announced, mut told): (Option<Announced>, _) = (None, Vec::new());
         let mut polled_at = Instant::now();
         while !self.is_stopped() {
             let changes = self.changes();
@@ -50,7 +51,15 @@ impl Store {
                 (false, true) => rebalance.lagging_peers(),
                 (false, false) => Vec::new(),
             };
+            let awaited = rebalance.awaited();
             drop(rebalance);
+            if awaited != told && !awaited.is_empty() {
+                warn!(
+                    "keys may have all their copies out of reach, and this node refuses them; {}",
+                    waits_for(&awaited)
+                );
+            }
+            told = awaited;
             if is_changed || !peers.is_empty() {
                 announced = Some(state);
                 polled_at = Instant::now();
@@ -95,7 +104,8 @@ impl Store {
         status: RebalanceStatus,
         history: Option<PlacementHistory>,
     ) {
-        if !self.rebalance().knows(status.placement_id) {
+        let routing = self.routing().clone();
+        if !routing.is_agreed() && !routing.knows(status.placement_id) {
             // The peer knows other members: learn them before its status is judged.
             let exchanged = self.node.push_pull(&peer.location).is_ok();
             debug!(
@@ -105,7 +115,9 @@ impl Store {
             self.update_rebalance();
         }
         // A reply shows what the network does. An unasked status may come from another one.
-        if status.admitted && self.rebalance().wants_history() {
+        let tells = status.admitted
+            || (routing.required_stop_on_split(), status.stops_on_split) == (None, Some(true));
+        if tells && self.rebalance().wants_history() {
             let (replicas, stops_on_split) = (status.replicas, status.stops_on_split);
             if let Err(e) = self.check_network(&peer.location, replicas, stops_on_split) {
                 return self.fail(e);
@@ -114,7 +126,8 @@ impl Store {
         self.rebalance().on_status(Some(asked_at), status, history);
     }
 
-    /// Checks that this node requires what the network of `peer` does.
+    /// Checks that this node requires what the network of `peer` does. If that stops in splits, so does
+    /// this node from now on: it must ask for a seat before it can be admitted.
     pub(super) fn check_network(
         &self,
         peer: &Location,
@@ -134,6 +147,10 @@ impl Store {
                 "the network of {peer} has --on-split {}: start with that, or without the option",
                 if theirs { "stop" } else { "continue" }
             ),
+            ((_, None), _, Some(true)) => {
+                self.require_stop_on_split(true);
+                return Ok(());
+            }
             _ => return Ok(()),
         }))
     }

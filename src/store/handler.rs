@@ -8,8 +8,9 @@ use std::time::Duration;
 use log::{debug, info, warn};
 
 use super::key_writes::{WriteReply, WriteRequest};
+use super::members::is_decision_due;
 use super::placement::{Key, NodeId};
-use super::rebalance::{Pull, RebalanceStatus};
+use super::rebalance::{Phase, Pull, RebalanceStatus};
 use super::store::Store;
 use super::visible::VisibleStore;
 use super::wire::{NOT_AN_OWNER, members, refused, to_read_result, to_requests};
@@ -47,13 +48,14 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
 type Run = fn(&Store);
 
 /// The threads of a store.
-const THREADS: [(&str, Run); 7] = [
+const THREADS: [(&str, Run); 8] = [
     ("announcer", Store::announce_loop),
     ("puller", Store::pull_loop),
     ("finisher", Store::finish_loop),
     ("expirer", Store::expire_loop),
     ("legacy", Store::legacy_loop),
     ("watchdog", Store::watch_loop),
+    ("consensus", |store| store.consensus.run()),
     ("quorum", Store::quorum_loop),
 ];
 
@@ -145,9 +147,12 @@ impl LocatorHandler for StoreHandler {
             self.node.wait_until_published(Duration::from_secs(10));
             self.update_rebalance();
         }
-        if bootstrapped && self.saved_placement().is_none() {
+        let is_new = bootstrapped && self.saved_placement().is_none();
+        if is_new {
             self.bootstrap();
         }
+        self.consensus
+            .begin(NodeId::from(&self.node.snapshot().own), is_new);
         self.rebalance().mark_joined();
         for (name, run) in THREADS {
             let store = self.0.clone();
@@ -170,6 +175,10 @@ impl LocatorHandler for StoreHandler {
         }
     }
 
+    fn declare_member_gone(&self, location: &Location) -> bool {
+        self.consensus.declare_gone(location) | self.node.declare_gone(location)
+    }
+
     fn cleanup(&self) {
         self.node.leave();
         self.wait_for_handoff();
@@ -177,6 +186,7 @@ impl LocatorHandler for StoreHandler {
 
     fn stopped(&self) {
         self.stop();
+        self.consensus.say_goodbye();
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             if thread.join().is_err() {
@@ -358,6 +368,10 @@ impl StoreSyncHandler for StoreHandler {
         Ok(self.confirm(&member, placement_id as u64))
     }
 
+    fn handle_report(&self, report: wire::Report) -> thrift::Result<wire::Report> {
+        self.consensus.on_request(report).map_err(refused)
+    }
+
     fn handle_rebalance_status(
         &self,
         status: wire::RebalanceStatus,
@@ -377,7 +391,7 @@ impl StoreSyncHandler for StoreHandler {
         rebalance.on_status(None, status, None);
         let history = rebalance.history().filter(|_| wants_history);
         let mut reply = rebalance.status_for(&sender);
-        if is_down {
+        if is_down && !rebalance.is_agreed() {
             // It may still be on the ring for a while.
             reply.seen_generation = None;
         }
@@ -408,9 +422,14 @@ impl StoreSyncHandler for StoreHandler {
         // Otherwise a node could seem settled that has not taken over a change of its ring.
         self.wait_for_members(MEMBERS_TIMEOUT);
         let routing = self.routing().clone();
+        let phase = match is_decision_due(&self.node, &routing) {
+            true => Phase::Installed,
+            false => routing.phase(),
+        };
         // A node that waits for other members has its keys in the table that it read from disk.
         let recovered = self.recovered.load_full();
-        let recovered = recovered.filter(|_| !routing.missing().is_empty());
+        let recovered = recovered
+            .filter(|_| !routing.missing().is_empty() || !self.consensus.awaited().is_empty());
         let table = recovered.as_ref().unwrap_or(&self.table);
         let silent = self.node.silent();
         let silent_for = silent.iter().map(|(_, age)| *age).max();
@@ -419,12 +438,12 @@ impl StoreSyncHandler for StoreHandler {
             primary_keys: count_primary.then(|| self.primary_keys() as i64),
             bytes: Some(table.bytes() as i64),
             replicas: routing.replicas().map(|replicas| replicas as i32),
-            phase: Some(routing.phase().into()),
+            phase: Some(phase.into()),
             serving: Some(routing.is_serving()),
             keys_received: Some(self.received.load(Relaxed) as i64),
             placement_id: Some(routing.current().id() as i64),
             server: Some(self.node.endpoint().server().stats()),
-            silent: Some(silent.iter().map(|(location, _)| location.into()).collect()),
+            silent: Some(self.out_of_reach().iter().map(Into::into).collect()),
             silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
             superseded: Some(self.losses.total() as i64),
             cut_links: Some(self.node.cut_links().iter().map(Into::into).collect()),

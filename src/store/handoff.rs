@@ -22,6 +22,9 @@ const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
 /// joined that only the dead knew.
 const LAST_NODE_GRACE: Duration = Duration::from_secs(3);
 
+/// How long a leaving node waits that has stopped in a split: it can hand nothing over.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The time between two log lines about the progress.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -60,7 +63,7 @@ impl Store {
 impl Handoff<'_> {
     fn wait(mut self) {
         let store = self.store;
-        let mut logged_at = Instant::now();
+        let (mut logged_at, mut quorum_at) = (Instant::now(), Instant::now());
         // Drawn to stderr, if that is a terminal. Otherwise the log has lines.
         let bar = ProgressBar::new(self.keys as u64);
         let (mut sent, mut sent_at) = (0, Instant::now());
@@ -77,6 +80,11 @@ impl Handoff<'_> {
             let now_sent = store.sent.load(Relaxed);
             if now_sent > sent {
                 (sent, sent_at) = (now_sent, Instant::now());
+            }
+            if store.consensus.awaited().is_empty() {
+                quorum_at = Instant::now();
+            } else if quorum_at.elapsed() > QUORUM_TIMEOUT {
+                return self.give_up("this node does not reach more than half of the members");
             }
             if sent_at.elapsed() > HANDOFF_TIMEOUT {
                 return self.give_up("the others have taken nothing for ten minutes");
@@ -112,7 +120,12 @@ impl Handoff<'_> {
     /// Have the others all that they need, and are there no puts left to execute?
     fn is_over(&self) -> bool {
         let has_puts = self.store.waiting_puts.lock().len() > 0;
-        self.store.rebalance().may_exit() && !has_puts
+        let is_spare = self
+            .store
+            .consensus
+            .standing()
+            .is_some_and(|it| !it.is_needed);
+        is_spare || (self.store.rebalance().may_exit() && !has_puts)
     }
 
     /// Is there no other member, and none to wait for, and no write in progress?

@@ -60,10 +60,10 @@
 //! # Assumptions and limits
 //!
 //! A member that is declared down is down, or joins again. If the network splits, both sides go on,
-//! or the smaller one stops (`split`, [`quorum`]). Tombstones are kept for sixty sweeps, and as long
+//! or the smaller one stops (`split`, `consensus`). Tombstones are kept for sixty sweeps, and as long
 //! as a member may return that is out of reach. An unanswered write takes effect for good, or not
 //! at all. A rebalance involves every member: a store is for dozens of nodes. There are no vector
-//! clocks, Merkle trees, hinted handoffs, consensus or transactions. Tables are not ordered by key: a
+//! clocks, Merkle trees, hinted handoffs or transactions. Tables are not ordered by key: a
 //! [listing](list) is sorted by who asks for it. A value may expire (`expiry`).
 //!
 //! With a [data directory](durable) entries are on disk too, and a network that has ended as a whole
@@ -73,6 +73,8 @@
 //! put to it as well and read from it first, without any promise (`legacy`).
 
 mod announcer;
+#[doc(hidden)]
+pub mod consensus;
 #[doc(hidden)]
 pub mod durable;
 mod execution;
@@ -88,6 +90,7 @@ mod legacy;
 pub mod limits;
 #[doc(hidden)]
 pub mod list;
+mod members;
 #[doc(hidden)]
 pub mod network_scan;
 mod open_writes;

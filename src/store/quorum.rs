@@ -1,5 +1,5 @@
-//! `Quorum`: with `--on-split stop`, a node serves only while more than half of the members
-//! confirm it.
+//! `Quorum`: how `--on-split stop` works while a member runs a program without
+//! [`consensus`](super::consensus). A node serves only while more than half of the members confirm it.
 //!
 //! A node asks the other members several times a second. One confirms that it has the same
 //! placement, and so promises for [`LEASE_MS`] to confirm no node that has gone on without the

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use log::{info, warn};
 
+use super::consensus::PromiseFile;
 use super::durable::committer::{Disk, PATIENCE};
 use super::durable::directory::{Directory, State};
 use super::durable::row::{Change, Stored};
@@ -68,6 +69,8 @@ impl Store {
             let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
             self.rebalance().agree_on(replicas, stops_on_split);
         }
+        let promises = PromiseFile::open(directory.path())?;
+        self.consensus.use_file(promises, is_forced);
         if is_forced {
             warn!(
                 "--force-bootstrap: this node does not wait for missing members; what only they have \

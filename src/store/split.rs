@@ -5,8 +5,8 @@
 //! there are copies are silent, a key that this side does not have may be on the other one. After
 //! the split the larger version of each key wins, and the losses are counted ([`split_losses`](super::split_losses)).
 //!
-//! With `--on-split stop` a thread asks the other members for confirmations ([`quorum`](super::quorum)),
-//! without which the node does not serve.
+//! With `--on-split stop` a node serves only with a lease of the [`consensus`](super::consensus). While
+//! a member runs an older program, a thread asks for confirmations instead ([`quorum`](super::quorum)).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use log::{debug, warn};
 
+use super::consensus::waits_for;
 use super::placement::{Key, NodeId};
 use super::rebalance::Routing;
 use super::store::Store;
@@ -38,6 +39,10 @@ const PROOF_TIME: Duration = Duration::from_millis(500);
 
 /// Members asked at the same time.
 const PARALLEL: usize = 32;
+
+/// Why a node without a quorum refuses.
+const STOPPED: &str = "this node does not reach more than half of the members, and the network stops in a \
+                       split: ask a node on the other side";
 
 impl Store {
     /// Notes when a split begins for this node, and tells what it has cost when it is over. Called
@@ -88,7 +93,9 @@ impl Store {
         let silent = self.node.silent_count();
         // There were no more copies than members.
         let copies = self.members_before_split.load(Relaxed).max(1);
-        match self.routing().replicas() {
+        let routing = self.routing();
+        // Where members are agreed upon, nobody answers for such a key.
+        match routing.replicas().filter(|_| !routing.is_agreed()) {
             Some(replicas) if silent >= replicas.min(copies) => Err(format!(
                 "keys may be on the other side of a split, at {} out of reach (see storestatus)",
                 counted(silent, "member")
@@ -118,7 +125,11 @@ impl Store {
 
     /// May this node serve, as far as splits are concerned? Never blocks.
     pub(super) fn has_quorum(&self) -> bool {
-        self.clock_ms() < self.quorum_until.load(Relaxed)
+        let routing = self.routing();
+        match routing.is_agreed() {
+            true => self.consensus.has_lease(routing.me()),
+            false => self.clock_ms() < self.quorum_until.load(Relaxed),
+        }
     }
 
     /// Counts a client's call. May this node keep its caller waiting? Blocks only just after the start.
@@ -127,14 +138,14 @@ impl Store {
     /// Too few members have confirmed it for a second, or are there to restore the network.
     pub(super) fn admit_call(&self) -> Result<(), Refusal> {
         self.throttle.record_call();
+        let is_agreed = self.routing().is_agreed();
+        if is_agreed && let awaited @ [_, ..] = &self.consensus.awaited()[..] {
+            return Err(format!("{STOPPED}; {}", waits_for(awaited)));
+        }
         self.check_restore()?;
-        match self.refuses_calls.load(Relaxed) {
+        match !is_agreed && self.refuses_calls.load(Relaxed) {
             false => Ok(()),
-            true => Err(
-                "this node does not reach more than half of the members, and the network stops in a \
-                 split: ask a node on the other side"
-                    .into(),
-            ),
+            true => Err(STOPPED.into()),
         }
     }
 
@@ -143,7 +154,21 @@ impl Store {
         let (routing, silent) = (self.routing(), self.silent_locations());
         let asked = (member, placement_id);
         let mut quorum = self.quorum.lock();
-        self.is_latest(&routing) && quorum.confirm(self.clock_ms(), asked, &routing, &silent)
+        self.consensus.standing().is_none()
+            && self.is_latest(&routing)
+            && quorum.confirm(self.clock_ms(), asked, &routing, &silent)
+    }
+
+    fn needs_confirmations(&self) -> bool {
+        let routing = self.routing();
+        routing.stops_on_split() && !routing.is_agreed()
+    }
+
+    /// The members that may be on the other side of a split, or that this node waits for.
+    pub(super) fn out_of_reach(&self) -> BTreeSet<Location> {
+        let awaited = self.rebalance().awaited();
+        let all = [self.silent_locations(), self.consensus.awaited(), awaited];
+        all.into_iter().flatten().collect()
     }
 
     fn silent_locations(&self) -> Vec<Location> {
@@ -155,7 +180,7 @@ impl Store {
     pub(super) fn quorum_loop(&self) {
         while !self.is_stopped() {
             let changes = self.changes();
-            if !self.routing().stops_on_split() {
+            if !self.needs_confirmations() {
                 self.wait_for_change(changes, IDLE_INTERVAL);
                 continue;
             }
@@ -198,7 +223,7 @@ impl Store {
 
     /// Computes until when this node may serve.
     pub(super) fn update_quorum(&self) {
-        if !self.routing().stops_on_split() {
+        if !self.needs_confirmations() {
             return;
         }
         let (routing, silent) = (self.routing(), self.silent_locations());

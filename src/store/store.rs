@@ -28,6 +28,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use log::debug;
 
+use super::consensus::{Consensus, Host, Sight};
 use super::durable::committer::{Disk, Ticket};
 use super::durable::directory::Directory;
 use super::durable::room::Need;
@@ -36,11 +37,12 @@ use super::execution::Execution;
 use super::full_owners::FullOwners;
 use super::legacy::{Doubts, WaitingPuts};
 use super::limits::StoreLimits;
+use super::members;
 use super::open_writes::OpenWrites;
 use super::placement::{Key, NodeId};
 use super::quorum::Quorum;
 use super::read_forwarder::ReadForwarder;
-use super::rebalance::{MemberSnapshot, Rebalance, Routing};
+use super::rebalance::{Rebalance, Routing};
 use super::recent_writes::{RecentWrites, WriteIds};
 use super::replicator::Replicator;
 use super::split_losses::SplitLosses;
@@ -136,6 +138,8 @@ pub struct Store {
     /// Tests wait this long before each page, in milliseconds, to see a rebalance in progress.
     #[cfg(feature = "testing")]
     pub(super) page_delay: AtomicU64,
+    /// Chooses the members where splits stop the store.
+    pub(super) consensus: Consensus,
     /// Confirmations of this node by others and of others by this node. Held briefly.
     pub(super) quorum: Mutex<Quorum>,
     /// Until when they let this node serve, by [`clock_ms`](Store::clock_ms). Not limited where
@@ -161,7 +165,7 @@ impl Store {
     /// An empty store on `node`. `replicas` is the number of copies that it requires.
     pub fn new(node: Node, replicas: Option<usize>, limits: StoreLimits) -> Store {
         let epoch = node.epoch();
-        let this = Arc::new(OnceLock::new());
+        let (this, stopped) = (This::default(), Shutdown::new());
         let me = NodeId::from(&node.snapshot().own);
         let state = Rebalance::new(me, replicas);
         let owners = Pool::new(node.dialer().clone(), split_client, PEER_TIMEOUTS);
@@ -170,6 +174,7 @@ impl Store {
             peers: Pool::new(node.dialer().clone(), StoreSyncClient::new, PEER_TIMEOUTS),
             quorum_calls: Pool::new(node.dialer().clone(), StoreSyncClient::new, QUORUM_TIMEOUTS),
             write_forwarder: write_forwarder(&node, this.clone()),
+            consensus: Consensus::new(node.clone(), Box::new(this.clone()), stopped.clone()),
             open_writes: Mutex::default(),
             this,
             replicator: Replicator::new(node.clone(), owners.clone()),
@@ -213,7 +218,7 @@ impl Store {
             members_before_split: AtomicUsize::new(0),
             losses: SplitLosses::default(),
             silences: Mutex::default(),
-            stopped: Shutdown::new(),
+            stopped,
             failure: Mutex::default(),
             threads: Mutex::default(),
         }
@@ -241,10 +246,13 @@ impl Store {
     /// May this node act by that snapshot? Not while it is isolated, or was isolated or declared
     /// down since the snapshot was taken. Never blocks.
     pub(super) fn is_current(&self, routing: &Routing) -> bool {
+        if routing.is_agreed() {
+            return self.consensus.has_lease(routing.me()) && self.disk.failure().is_none();
+        }
         // In this order: a node that has contact again has counted its isolation before.
         self.node.has_contact()
             && self.disk.failure().is_none()
-            && self.has_quorum()
+            && self.clock_ms() < self.quorum_until.load(Relaxed)
             && self.node.isolations() == routing.isolations()
             && self.node.generation() == routing.me().generation
     }
@@ -279,7 +287,7 @@ impl Store {
         self.rebalance().require_stop_on_split(stops);
     }
 
-    /// Takes over what membership knows now, and suspends the lease after an isolation.
+    /// Takes over the members from the consensus or, without one, from gossip.
     /// Called by the node's and the store's own threads: it may compute a ring.
     pub(super) fn update_rebalance(&self) {
         let epoch = self.node.epoch();
@@ -288,27 +296,44 @@ impl Store {
         }
         self.update_quorum();
         let mut rebalance = self.rebalance();
+        let is_news = self.rebalanced_epoch.load(Acquire) != epoch;
+        let mut dropped = Vec::new();
+        if let Some(standing) = self.consensus.standing() {
+            let (authority, members) = members::by_consensus(&standing);
+            dropped = rebalance.peers();
+            rebalance.follow(authority, members);
+            dropped.retain(|node| rebalance.is_gone(node));
+        } else {
+            self.follow_gossip(&mut rebalance, is_news);
+        }
+        drop(rebalance);
+        dropped
+            .iter()
+            .for_each(|node| self.close_connections(&node.location));
+        if is_news {
+            self.update_quorum();
+            self.rebalanced_epoch.store(epoch, Release);
+            self.changes.notify();
+        }
+        self.note_split();
+    }
+
+    /// Suspends the lease after an isolation, and takes the members from gossip if it has news.
+    fn follow_gossip(&self, rebalance: &mut Rebalance, is_news: bool) {
         let has_contact = self.node.has_contact();
         let isolations = self.node.isolations();
         if !has_contact || isolations != rebalance.isolations() {
             rebalance.suspend_lease(isolations);
         }
-        if self.rebalanced_epoch.load(Acquire) != epoch {
-            let members = members(&self.node);
+        if is_news || rebalance.is_agreed() {
+            let (authority, members) = members::by_gossip(&self.node);
             if rebalance.stops_on_split() {
                 // What was confirmed for the members before may not count for these.
                 self.quorum_until.store(0, Relaxed);
                 rebalance.set_quorum(false);
             }
-            rebalance.update_members(members);
-            drop(rebalance);
-            self.update_quorum();
-            self.rebalanced_epoch.store(epoch, Release);
-            self.changes.notify();
-        } else {
-            drop(rebalance);
+            rebalance.follow(authority, members);
         }
-        self.note_split();
     }
 
     /// Does the rebalance account for all that membership has published?
@@ -483,13 +508,24 @@ fn write_forwarder(node: &Node, this: This) -> WriteForwarder {
     })
 }
 
-/// The processes that take part, as membership knows them.
-fn members(node: &Node) -> MemberSnapshot {
-    let snapshot = node.snapshot();
-    MemberSnapshot {
-        me: NodeId::from(&snapshot.own),
-        live: snapshot.live.iter().map(NodeId::from).collect(),
-        leaving: snapshot.leaving.iter().map(NodeId::from).collect(),
+impl Host for This {
+    fn sight(&self) -> Option<Sight> {
+        let store = self.get()?.upgrade()?;
+        let routing = store.routing();
+        let sight = || members::sight(&store.node, &routing, store.is_current(&routing));
+        routing.stops_on_split().then(sight)
+    }
+
+    fn on_change(&self) {
+        if let Some(store) = self.get().and_then(Weak::upgrade) {
+            store.update_rebalance();
+        }
+    }
+
+    fn fail(&self, why: Error) {
+        if let Some(store) = self.get().and_then(Weak::upgrade) {
+            store.fail(why);
+        }
     }
 }
 

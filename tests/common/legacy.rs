@@ -559,6 +559,10 @@ impl StoreSyncHandler for Handler {
         unreachable!("not a method of the original")
     }
 
+    fn handle_report(&self, _: diststore::Report) -> thrift::Result<diststore::Report> {
+        unreachable!("not a method of the original")
+    }
+
     fn handle_confirm(&self, _: diststore::NodeId, _: i64) -> thrift::Result<bool> {
         unreachable!("not a method of the original")
     }

@@ -378,6 +378,7 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "rebalance_status",
         "pull",
         "pull_writes",
+        "report",
     ];
     for method in methods {
         // No argument, and a number instead of another type.

@@ -221,6 +221,9 @@ impl StoreSyncHandler for Recorded {
     fn handle_wait_until_finished(&self, _: i64, _: i64) -> thrift::Result<bool> {
         Err("not recorded".into())
     }
+    fn handle_report(&self, _: diststore::Report) -> thrift::Result<diststore::Report> {
+        Err("not recorded".into())
+    }
     fn handle_confirm(&self, _: NodeId, _: i64) -> thrift::Result<bool> {
         Err("not recorded".into())
     }

@@ -7,6 +7,7 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
+mod consensus;
 mod firewalls;
 mod hosts;
 mod partition;

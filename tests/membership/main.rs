@@ -6,6 +6,7 @@ mod long;
 
 mod budgets;
 mod cases;
+mod consensus;
 mod records;
 mod simulation;
 mod simulator;

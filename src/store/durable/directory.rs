@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lock` | locked by the process that uses the directory; tells when that was settled last |
 //! | `node.json` | the format, the network, and the node's part in it: [`Saved`]; replaced as a whole |
+//! | `promises` | with `--on-split stop`: the members, and this node's vote on the next ones |
 //! | `rows` | the database with the entries |
 //! | `rows.synced` | with `--sync interval`: how much of the database's journal was synced |
 //!

@@ -30,11 +30,13 @@
 //!
 //! Assumption: a member that was declared down is down, or returns as another [`NodeId`]. A
 //! network split breaks it: both sides go on. When they meet, the nodes that were declared
-//! down rejoin and offer all they hold; the larger version of each key wins.
+//! down rejoin and offer all they hold; the larger version of each key wins. With `--on-split stop`
+//! the members are agreed upon, and the assumption holds (`agreed`).
 //!
 //! This module knows no sockets, clocks or threads. Its caller holds a lock on it. Requests
 //! use the [`Routing`] snapshot that it publishes, without the lock.
 
+mod agreed;
 mod restore;
 mod routing;
 mod status;
@@ -50,6 +52,7 @@ use super::placement::{NodeId, Placement};
 use super::table::Cursor;
 use super::write_sequence::WriteSequence;
 
+pub use agreed::Authority;
 pub use restore::{Absorb, LostKeys, Restored, Saved, Used};
 pub use routing::{ReadRoute, Routing, WriteTicket};
 pub use status::{Phase, PlacementHistory, RebalanceStatus};
@@ -78,6 +81,7 @@ pub struct Rebalance {
     /// The part of the state that requests use.
     routing: Routing,
     members: MemberSnapshot,
+    authority: Authority,
     /// Leaving members whose process has exited.
     exited: BTreeSet<NodeId>,
     /// A member has gone on without this node, which is leaving and did not reply to it.
@@ -125,6 +129,7 @@ impl Rebalance {
                 leaving: BTreeSet::new(),
             },
             routing: Routing::new(me, replicas),
+            authority: Authority::Gossip { has_silent: false },
             exited: BTreeSet::new(),
             was_given_up: false,
             had_peers: false,
@@ -178,7 +183,7 @@ impl Rebalance {
 
     /// More than half of the members confirm this node, or not any more. Has that changed?
     pub fn set_quorum(&mut self, has_quorum: bool) -> bool {
-        let is_changed = self.has_quorum != has_quorum;
+        let is_changed = self.has_quorum != has_quorum && !self.is_agreed;
         if is_changed {
             self.has_quorum = has_quorum;
             self.changes += 1;
@@ -216,7 +221,9 @@ impl Rebalance {
     /// A call to a node failed. If the node is leaving, its process has exited. Returns
     /// whether that is so and was not known.
     pub fn mark_exited(&mut self, node: &NodeId) -> bool {
-        let has_exited = self.members.leaving.contains(node) && self.exited.insert(node.clone());
+        let has_exited = !self.is_agreed
+            && self.members.leaving.contains(node)
+            && self.exited.insert(node.clone());
         if has_exited {
             self.restart_transfer();
             self.sources.remove(node);
@@ -369,7 +376,9 @@ impl Rebalance {
     fn is_ready_for(&self, phase: Phase) -> bool {
         match (self.phase, phase) {
             (Phase::Drained, Phase::Synced) => {
-                self.sources.values().all(Option::is_none) && self.read.is_some()
+                self.sources.values().all(Option::is_none)
+                    && self.read.is_some()
+                    && self.awaited().is_empty()
             }
             // Without the confirmations of the others it must not forget them, above all not on disk.
             (Phase::Synced, Phase::Switched) => {
@@ -414,17 +423,12 @@ impl Rebalance {
     /// requires. One that has adopted a list must not: it may have confirmed another member,
     /// which is admitted with that list then. Nobody is admitted beside a member without one.
     fn bootstrap_if_no_member_did(&mut self) {
-        let current = self.current();
         let has_met = self.had_peers || self.recovered().is_some();
         let may_start = self.has_joined && has_met && self.is_first_without_list();
         if self.is_admitted || !may_start {
             return;
         }
-        let none_is_admitted = self.peers().iter().all(|node| {
-            let status = self.statuses.get(node);
-            status.is_some_and(|status| status.placement_id == current.id() && !status.admitted)
-        });
-        if none_is_admitted && self.missing().is_empty() {
+        if self.none_is_admitted() && self.may_start_list() && self.missing().is_empty() {
             let mut statuses = self.statuses.values();
             let required = statuses.clone().find_map(|status| status.replicas);
             let stops = statuses.find_map(|status| status.stops_on_split);
@@ -433,6 +437,15 @@ impl Rebalance {
             self.begin_restore();
             self.bootstrap(required.unwrap_or(DEFAULT_REPLICAS));
         }
+    }
+
+    /// Have all peers said so, in the current placement?
+    fn none_is_admitted(&self) -> bool {
+        let current = self.current().id();
+        self.peers().iter().all(|node| {
+            let status = self.statuses.get(node);
+            status.is_some_and(|status| status.placement_id == current && !status.admitted)
+        })
     }
 
     /// A process never loses its list, so no two members can both find this.

@@ -207,7 +207,7 @@ impl Rebalance {
     }
 
     /// The newest placement that anybody has saved who is not admitted.
-    fn newest_saved(&self) -> Option<Saved> {
+    pub(super) fn newest_saved(&self) -> Option<Saved> {
         let statuses = self
             .statuses
             .values()
@@ -219,7 +219,8 @@ impl Rebalance {
     /// The members of the newest saved placement that are missing, while the node waits for some of
     /// them. Empty if it does not wait.
     pub fn missing(&self) -> Vec<NodeId> {
-        if self.is_admitted || self.read.is_some() || self.is_any_forced() {
+        if self.is_admitted || self.read.is_some() || self.is_any_forced() || self.waits_for_seat()
+        {
             return Vec::new();
         }
         let Some(newest) = self.newest_saved().and_then(|saved| saved.placement) else {
@@ -272,7 +273,7 @@ impl Rebalance {
         restored: Option<Restored>,
         heard_at: Option<i64>,
     ) {
-        let lost = self.lost_keys();
+        let (lost, is_awaited) = (self.lost_keys(), self.awaited_in().is_some());
         if let Some(storage) = &mut self.storage {
             let (saved, used) = (&storage.saved, storage.used);
             let now = heard_at.unwrap_or(self.routing.me.generation);
@@ -293,16 +294,26 @@ impl Rebalance {
             storage.must_absorb = if is_all {
                 Some(Absorb::All)
             } else {
-                lost.filter(|_| is_recent).map(Absorb::Lost)
+                lost.filter(|_| is_recent || is_awaited).map(Absorb::Lost)
             };
             self.offers_all |= is_all;
         }
         self.restored = restored;
     }
 
+    /// The read placement, if the members are agreed upon and this directory is of one of its members. They
+    /// have waited for its keys, however long, and have forgotten no deletion meanwhile.
+    fn awaited_in(&self) -> Option<&Arc<Placement>> {
+        let saved = &self.storage.as_ref()?.saved;
+        self.read
+            .as_ref()
+            .filter(|read| self.is_agreed && saved.is_of(read))
+    }
+
     /// The keys that the network may have lost. None if fewer owners are gone than each key has.
     fn lost_keys(&self) -> Option<LostKeys> {
-        let placement = self.storage.as_ref()?.saved.placement.clone()?;
+        let saved = self.storage.as_ref()?.saved.placement.as_ref();
+        let placement = self.awaited_in().or(saved)?.clone();
         let replicas = self.replicas?;
         // A process that has taken the place of one may have an empty disk.
         let gone = placement.members().filter(|node| self.is_gone(node));

@@ -39,6 +39,8 @@ pub struct Routing {
     /// In a split only the side with more than half of the members serves. None until the
     /// network's choice is known.
     pub(super) stops_on_split: Option<bool>,
+    /// The members are chosen by consensus.
+    pub(super) is_agreed: bool,
     /// From the last settled placement to the current one. Never empty.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
     /// The placement that reads use, one of `placements`. None before a list was adopted.
@@ -128,6 +130,7 @@ impl Routing {
             me,
             replicas,
             stops_on_split: None,
+            is_agreed: false,
             placements: Arc::new(vec![alone]),
             read: None,
             holds_read: false,
@@ -175,6 +178,11 @@ impl Routing {
     /// In a split, does only the side with more than half of the members serve?
     pub fn stops_on_split(&self) -> bool {
         self.stops_on_split == Some(true)
+    }
+
+    /// Are the members chosen by consensus?
+    pub fn is_agreed(&self) -> bool {
+        self.is_agreed
     }
 
     /// How far this node is with its current placement.

@@ -3,3 +3,4 @@
 mod full_disks;
 mod random;
 mod simulator;
+mod splits;

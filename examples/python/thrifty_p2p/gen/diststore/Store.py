@@ -217,11 +217,21 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
     def confirm(self, member, placement_id):
         """
         Does the callee have that placement too, with this member in it? If so it confirms no node
-        without this member for two seconds. Asked where splits stop a store.
+        without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
 
         Parameters:
          - member
          - placement_id
+
+        """
+        pass
+
+    def report(self, report):
+        """
+        Exchanges votes and leases, where splits stop a store.
+
+        Parameters:
+         - report
 
         """
         pass
@@ -915,7 +925,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def confirm(self, member, placement_id):
         """
         Does the callee have that placement too, with this member in it? If so it confirms no node
-        without this member for two seconds. Asked where splits stop a store.
+        without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
 
         Parameters:
          - member
@@ -950,6 +960,42 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "confirm failed: unknown result")
+
+    def report(self, report):
+        """
+        Exchanges votes and leases, where splits stop a store.
+
+        Parameters:
+         - report
+
+        """
+        self.send_report(report)
+        return self.recv_report()
+
+    def send_report(self, report):
+        self._oprot.writeMessageBegin('report', TMessageType.CALL, self._seqid)
+        args = report_args()
+        args.report = report
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_report(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = report_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "report failed: unknown result")
 
     def rebalance_status(self, status, wants_history):
         """
@@ -1154,6 +1200,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["recall_writes"] = Processor.process_recall_writes
         self._processMap["fetch_as_owner"] = Processor.process_fetch_as_owner
         self._processMap["confirm"] = Processor.process_confirm
+        self._processMap["report"] = Processor.process_report
         self._processMap["rebalance_status"] = Processor.process_rebalance_status
         self._processMap["pull"] = Processor.process_pull
         self._processMap["pull_writes"] = Processor.process_pull_writes
@@ -1624,6 +1671,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("confirm", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_report(self, seqid, iprot, oprot):
+        args = report_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = report_result()
+        try:
+            result.success = self._handler.report(args.report)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("report", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -2586,6 +2659,51 @@ class confirm_result(TBase):
 all_structs.append(confirm_result)
 confirm_result.thrift_spec = (
     (0, TType.BOOL, 'success', None, None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class report_args(TBase):
+    """
+    Attributes:
+     - report
+
+    """
+
+    __slots__ = (
+        'report',
+    )
+
+
+    def __init__(self, report=None,):
+        self.report = report
+all_structs.append(report_args)
+report_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'report', [Report, None], None, ),  # 1
+)
+
+
+class report_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(report_result)
+report_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [Report, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

@@ -507,6 +507,213 @@ class StatusReply(TBase):
         self.history = history
 
 
+class Seat(TBase):
+    """
+    A member of a store that stops in splits.
+
+    Attributes:
+     - voter: A random number: of its data directory if it `is_durable`, else of its process.
+     - node
+     - is_durable
+     - is_leaving: It votes, but is not in the placement.
+
+    """
+
+    __slots__ = (
+        'voter',
+        'node',
+        'is_durable',
+        'is_leaving',
+    )
+
+
+    def __init__(self, voter=None, node=None, is_durable=None, is_leaving=None,):
+        self.voter = voter
+        self.node = node
+        self.is_durable = is_durable
+        self.is_leaving = is_leaving
+
+
+class Stamp(TBase):
+    """
+    Orders configurations, field by field. Voters are compared without a sign.
+
+    Attributes:
+     - era
+     - epoch
+     - founder
+
+    """
+
+    __slots__ = (
+        'era',
+        'epoch',
+        'founder',
+    )
+
+
+    def __init__(self, era=None, epoch=None, founder=None,):
+        self.era = era
+        self.epoch = epoch
+        self.founder = founder
+
+
+class Configuration(TBase):
+    """
+    The members of one epoch, which choose the next ones. Without seats, placements follow gossip.
+
+    Attributes:
+     - stamp
+     - seats
+     - absent: Dropped since the store was last settled; they may return with keys.
+
+    """
+
+    __slots__ = (
+        'stamp',
+        'seats',
+        'absent',
+    )
+
+
+    def __init__(self, stamp=None, seats=None, absent=None,):
+        self.stamp = stamp
+        self.seats = seats
+        self.absent = absent
+
+
+class Ballot(TBase):
+    """
+    Orders the attempts to choose a configuration.
+
+    Attributes:
+     - round
+     - voter
+
+    """
+
+    __slots__ = (
+        'round',
+        'voter',
+    )
+
+
+    def __init__(self, round=None, voter=None,):
+        self.round = round
+        self.voter = voter
+
+
+class Vote(TBase):
+    """
+    A member's state in the Paxos that chooses the next configuration.
+
+    Attributes:
+     - promised
+     - accepted_in
+     - accepted
+
+    """
+
+    __slots__ = (
+        'promised',
+        'accepted_in',
+        'accepted',
+    )
+
+
+    def __init__(self, promised=None, accepted_in=None, accepted=None,):
+        self.promised = promised
+        self.accepted_in = accepted_in
+        self.accepted = accepted
+
+
+class Report(TBase):
+    """
+    A node's part in the consensus. Fields from 7 on are about the configuration of `stamp`.
+
+    Attributes:
+     - network
+     - sender: The seat that the sender has or wants.
+     - gossip_generation: The generation of its record in the membership.
+     - is_goodbye: Its process ends.
+     - stamp
+     - configuration: Absent if the receiver is known to have it.
+     - vote
+     - vote_counts: The sender's grants have expired to all whom the accepted configuration drops.
+     - unheard: Voters with which it has had no contact for long.
+     - exited: Processes that have ended, and whose voters may return.
+     - lost: Processes that have ended with their voters.
+     - declared: Members that an operator has declared gone.
+     - served: While placements follow gossip: the last one in which the sender has served.
+     - grants: In a reply: the caller may count on the sender for two seconds from its call.
+
+    """
+
+    __slots__ = (
+        'network',
+        'sender',
+        'gossip_generation',
+        'is_goodbye',
+        'stamp',
+        'configuration',
+        'vote',
+        'vote_counts',
+        'unheard',
+        'exited',
+        'lost',
+        'declared',
+        'served',
+        'grants',
+    )
+
+
+    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None,):
+        self.network = network
+        self.sender = sender
+        self.gossip_generation = gossip_generation
+        self.is_goodbye = is_goodbye
+        self.stamp = stamp
+        self.configuration = configuration
+        self.vote = vote
+        self.vote_counts = vote_counts
+        self.unheard = unheard
+        self.exited = exited
+        self.lost = lost
+        self.declared = declared
+        self.served = served
+        self.grants = grants
+
+
+class Promises(TBase):
+    """
+    The file `promises` of a data directory.
+
+    Attributes:
+     - network
+     - voter
+     - generation
+     - configuration
+     - vote
+
+    """
+
+    __slots__ = (
+        'network',
+        'voter',
+        'generation',
+        'configuration',
+        'vote',
+    )
+
+
+    def __init__(self, network=None, voter=None, generation=None, configuration=None, vote=None,):
+        self.network = network
+        self.voter = voter
+        self.generation = generation
+        self.configuration = configuration
+        self.vote = vote
+
+
 class Cursor(TBase):
     """
     Where the copying of a table resumes: in this stripe, after this key of it. Keys are
@@ -1053,6 +1260,68 @@ StatusReply.thrift_spec = (
     None,  # 0
     (1, TType.STRUCT, 'status', [RebalanceStatus, None], None, ),  # 1
     (2, TType.STRUCT, 'history', [PlacementHistory, None], None, ),  # 2
+)
+all_structs.append(Seat)
+Seat.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'voter', None, None, ),  # 1
+    (2, TType.STRUCT, 'node', [NodeId, None], None, ),  # 2
+    (3, TType.BOOL, 'is_durable', None, None, ),  # 3
+    (4, TType.BOOL, 'is_leaving', None, None, ),  # 4
+)
+all_structs.append(Stamp)
+Stamp.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'era', None, None, ),  # 1
+    (2, TType.I64, 'epoch', None, None, ),  # 2
+    (3, TType.I64, 'founder', None, None, ),  # 3
+)
+all_structs.append(Configuration)
+Configuration.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'stamp', [Stamp, None], None, ),  # 1
+    (2, TType.LIST, 'seats', (TType.STRUCT, [Seat, None], False), None, ),  # 2
+    (3, TType.LIST, 'absent', (TType.STRUCT, [Seat, None], False), None, ),  # 3
+)
+all_structs.append(Ballot)
+Ballot.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'round', None, None, ),  # 1
+    (2, TType.I64, 'voter', None, None, ),  # 2
+)
+all_structs.append(Vote)
+Vote.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'promised', [Ballot, None], None, ),  # 1
+    (2, TType.STRUCT, 'accepted_in', [Ballot, None], None, ),  # 2
+    (3, TType.STRUCT, 'accepted', [Configuration, None], None, ),  # 3
+)
+all_structs.append(Report)
+Report.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'network', 'UTF8', None, ),  # 1
+    (2, TType.STRUCT, 'sender', [Seat, None], None, ),  # 2
+    (3, TType.I64, 'gossip_generation', None, None, ),  # 3
+    (4, TType.BOOL, 'is_goodbye', None, None, ),  # 4
+    (5, TType.STRUCT, 'stamp', [Stamp, None], None, ),  # 5
+    (6, TType.STRUCT, 'configuration', [Configuration, None], None, ),  # 6
+    (7, TType.STRUCT, 'vote', [Vote, None], None, ),  # 7
+    (8, TType.BOOL, 'vote_counts', None, None, ),  # 8
+    (9, TType.LIST, 'unheard', (TType.I64, None, False), None, ),  # 9
+    (10, TType.LIST, 'exited', (TType.STRUCT, [NodeId, None], False), None, ),  # 10
+    (11, TType.LIST, 'lost', (TType.STRUCT, [NodeId, None], False), None, ),  # 11
+    (12, TType.LIST, 'declared', (TType.STRUCT, [NodeId, None], False), None, ),  # 12
+    (13, TType.LIST, 'served', (TType.STRUCT, [NodeId, None], False), None, ),  # 13
+    (14, TType.BOOL, 'grants', None, None, ),  # 14
+)
+all_structs.append(Promises)
+Promises.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'network', 'UTF8', None, ),  # 1
+    (2, TType.I64, 'voter', None, None, ),  # 2
+    (3, TType.I64, 'generation', None, None, ),  # 3
+    (4, TType.STRUCT, 'configuration', [Configuration, None], None, ),  # 4
+    (5, TType.STRUCT, 'vote', [Vote, None], None, ),  # 5
 )
 all_structs.append(Cursor)
 Cursor.thrift_spec = (

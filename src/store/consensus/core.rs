@@ -1,0 +1,309 @@
+//! `Core`: one node's decisions. Time and randomness are arguments; times are milliseconds of its clock.
+
+mod epoch;
+
+use std::collections::BTreeSet;
+
+use super::configuration::{Configuration, Fate, Fates, Seat, Voter};
+use super::leases::Leases;
+use super::peers::{CONTACT_MS, Peers, SILENCE_MS};
+use super::report::Report;
+use super::state::{Promises, Sight, Standing};
+use super::synod::{Ballot, Synod};
+use crate::location::Location;
+use crate::store::placement::NodeId;
+
+/// One node's part in the consensus.
+#[derive(Debug)]
+pub struct Core {
+    /// The seat that it has or wants.
+    me: Seat,
+    configuration: Configuration,
+    synod: Synod<Configuration>,
+    fates: Fates,
+    leases: Leases,
+    /// Outlasts the epoch in which it was granted, but not the seat.
+    lease_until: u64,
+    peers: Peers,
+    sight: Sight,
+    /// The nodes that run a program without consensus.
+    older: BTreeSet<Location>,
+    /// The last placement in which it has served, while it is dormant.
+    served: BTreeSet<NodeId>,
+    /// When it was last in contact with a quorum, and when last with none.
+    reached_at: u64,
+    cut_off_at: u64,
+    /// Since when a decision has been due, with no later ballot than this one.
+    due: Option<(Ballot, u64)>,
+    has_said_goodbye: bool,
+}
+
+impl Core {
+    /// A process that starts as `node` with these promises. They are empty but for the voter if it is new.
+    pub fn new(now: u64, mut node: NodeId, is_durable: bool, promises: Promises) -> Core {
+        let sight = Sight {
+            generation: node.generation,
+            ..Sight::default()
+        };
+        node.generation = node.generation.max(promises.generation.saturating_add(1));
+        Core {
+            me: Seat {
+                voter: promises.voter,
+                node,
+                is_durable,
+                is_leaving: false,
+            },
+            configuration: promises.configuration,
+            synod: promises.synod,
+            fates: Fates::new(),
+            leases: Leases::new(now),
+            lease_until: 0,
+            peers: Peers::default(),
+            sight,
+            older: BTreeSet::new(),
+            served: BTreeSet::new(),
+            reached_at: now,
+            cut_off_at: now,
+            due: None,
+            has_said_goodbye: false,
+        }
+    }
+
+    /// Takes what gossip and the store know, and does what is due. To be called many times a second.
+    pub fn tick(&mut self, now: u64, sight: Sight, random: u64) {
+        self.me.is_leaving |= sight.is_leaving;
+        if self.configuration.is_dormant() {
+            self.me.node.generation = sight.generation;
+            if let Some(placement) = &sight.serving {
+                self.served.clone_from(placement);
+            }
+        }
+        for seat in self.configuration.known() {
+            let report = self
+                .peers
+                .report_of(seat.voter)
+                .filter(|it| it.sender.node == seat.node);
+            let process = report.map(|it| (seat.node.location.clone(), it.gossip_generation));
+            if process.is_some_and(|process| sight.ended.contains(&process)) {
+                raise(&mut self.fates, seat, seat.fate_at_exit());
+            }
+        }
+        self.older.retain(|location| sight.ring.contains(location));
+        self.peers.prune(now, &self.configuration);
+        self.sight = sight;
+        self.note_contact(now);
+        self.advance(now, random);
+    }
+
+    /// The nodes to exchange reports with.
+    pub fn targets(&self) -> BTreeSet<Location> {
+        let known = self.configuration.known().map(|seat| &seat.node.location);
+        let heard = self.peers.reports().map(|it| &it.sender.node.location);
+        let all = known.chain(heard).chain(&self.sight.ring);
+        all.filter(|at| **at != self.me.node.location && !self.older.contains(at))
+            .cloned()
+            .collect()
+    }
+
+    /// The request for the node at that location.
+    pub fn request(&self, now: u64, to: &Location) -> Report {
+        let there = self
+            .peers
+            .reports()
+            .filter(|it| it.sender.node.location == *to);
+        let is_behind = there.map(|it| it.stamp).min() < Some(self.configuration.stamp);
+        Report {
+            configuration: is_behind.then(|| self.configuration.clone()),
+            ..self.report(now)
+        }
+    }
+
+    /// Replies to a request.
+    pub fn on_request(&mut self, now: u64, request: &Report, random: u64) -> Report {
+        self.take(now, request, false);
+        self.advance(now, random);
+        let is_behind = request.stamp < self.configuration.stamp;
+        Report {
+            grants: self.grant(now, &request.sender),
+            configuration: is_behind.then(|| self.configuration.clone()),
+            ..self.report(now)
+        }
+    }
+
+    /// Takes the reply to a request that was made at that time.
+    pub fn on_reply(
+        &mut self,
+        now: u64,
+        (asked_at, request): (u64, &Report),
+        reply: &Report,
+        random: u64,
+    ) {
+        let sender = &reply.sender;
+        self.take(now, reply, true);
+        let stamp = self.configuration.stamp;
+        if reply.grants && reply.stamp == stamp && request.sender.node == self.me.node {
+            self.leases.receive(asked_at, sender.voter);
+        }
+        // The members were there before the request, so another process at their address came after them.
+        if request.stamp == stamp {
+            self.note_successor(sender);
+            if declines(&self.configuration, sender.voter, &reply.served) {
+                self.become_dormant(now);
+            }
+        }
+        self.advance(now, random);
+    }
+
+    /// The program at that location does not know this request. It is not called again until it calls.
+    pub fn on_older_program(&mut self, now: u64, location: &Location) {
+        self.older.insert(location.clone());
+        let seats = &self.configuration.seats;
+        let replaced = seats
+            .iter()
+            .filter(|it| self.older.contains(&it.node.location));
+        // No majority is left that could grant or decide.
+        if !seats.is_empty() && 2 * replaced.count() >= seats.len() {
+            self.become_dormant(now);
+        }
+    }
+
+    /// An operator says that the member at that location never returns. False if none is out of reach there.
+    pub fn declare_gone(&mut self, now: u64, location: &Location) -> bool {
+        let there = self
+            .configuration
+            .known()
+            .filter(|it| it.node.location == *location);
+        let gone: Vec<&Seat> = there
+            .filter(|seat| !self.reaches(now, seat, CONTACT_MS))
+            .collect();
+        gone.iter()
+            .for_each(|seat| raise(&mut self.fates, seat, Fate::Declared));
+        !gone.is_empty()
+    }
+
+    /// The process ends. It only votes from now on, so that the others can drop it.
+    pub fn say_goodbye(&mut self) {
+        self.has_said_goodbye = true;
+        self.lease_until = 0;
+    }
+
+    /// What must be on disk.
+    pub fn promises(&self) -> Promises {
+        Promises {
+            voter: self.me.voter,
+            generation: self.me.node.generation,
+            configuration: self.configuration.clone(),
+            synod: self.synod.clone(),
+        }
+    }
+
+    /// What the store acts on. None while it follows gossip.
+    pub fn standing(&self, now: u64) -> Option<Standing> {
+        let has_stopped = now >= self.lease_until.max(self.reached_at + CONTACT_MS);
+        let seats = self.configuration.seats.iter();
+        let awaited = seats.filter(|seat| has_stopped && !self.reaches(now, seat, CONTACT_MS));
+        (!self.configuration.is_dormant()).then(|| Standing {
+            me: self.me.node.clone(),
+            configuration: self.configuration.clone(),
+            lease_until: self.lease_until,
+            awaited: awaited.map(|seat| seat.node.location.clone()).collect(),
+            is_needed: self
+                .configuration
+                .known()
+                .any(|seat| seat.voter == self.me.voter),
+        })
+    }
+
+    /// What it tells all nodes alike. They should hear of a change at once.
+    pub fn report(&self, now: u64) -> Report {
+        // A node that was cut off or paused itself gives the others time to be heard again.
+        let has_watched = now >= self.cut_off_at + SILENCE_MS && now < self.reached_at + CONTACT_MS;
+        let seats = self.configuration.seats.iter();
+        let unheard = seats.filter(|seat| has_watched && !self.reaches(now, seat, SILENCE_MS));
+        Report {
+            sender: self.me.clone(),
+            gossip_generation: self.sight.generation,
+            is_goodbye: self.has_said_goodbye,
+            stamp: self.configuration.stamp,
+            configuration: None,
+            synod: self.synod.clone(),
+            vote_counts: self.vote_counts(now),
+            unheard: unheard.map(|seat| seat.voter).collect(),
+            fates: self.fates.clone(),
+            served: self.served.clone(),
+            grants: false,
+        }
+    }
+
+    fn reaches(&self, now: u64, seat: &Seat, within: u64) -> bool {
+        seat.voter == self.me.voter || self.peers.has_contact(now, seat.voter, within)
+    }
+
+    fn note_contact(&mut self, now: u64) {
+        let seats = self.configuration.seats.iter();
+        let reached = seats.filter(|seat| self.reaches(now, seat, CONTACT_MS));
+        let reached: Vec<Voter> = reached.map(|seat| seat.voter).collect();
+        match self
+            .configuration
+            .is_quorum(self.me.voter, &reached, &self.fates)
+        {
+            true => self.reached_at = now,
+            false => self.cut_off_at = now,
+        }
+    }
+
+    /// Takes over what a request or a reply says.
+    fn take(&mut self, now: u64, report: &Report, is_reply: bool) {
+        let sender = &report.sender;
+        if sender.voter == self.me.voter {
+            return;
+        }
+        self.note_contact(now);
+        self.older.remove(&sender.node.location);
+        self.peers.record(now, report, is_reply);
+        if let Some(later) = &report.configuration
+            && later.stamp > self.configuration.stamp
+            && !declines(later, self.me.voter, &self.served)
+        {
+            self.learn(now, later.clone());
+        }
+        if report.stamp != self.configuration.stamp {
+            return;
+        }
+        for seat in self.configuration.known() {
+            if let Some(fate) = report.fates.get(&seat.node) {
+                raise(&mut self.fates, seat, *fate);
+            }
+            if seat.voter == sender.voter && report.is_goodbye {
+                raise(&mut self.fates, seat, seat.fate_at_exit());
+            }
+        }
+        if self.configuration.seat(self.me.voter).is_some() {
+            self.synod.follow(&report.synod);
+        }
+    }
+
+    /// This process has started after those of the configuration, or is one of them.
+    fn note_successor(&mut self, process: &Seat) {
+        for seat in self.configuration.known() {
+            if seat.voter != process.voter && seat.node.location == process.node.location {
+                raise(&mut self.fates, seat, seat.fate_at_exit());
+            }
+        }
+    }
+}
+
+/// Records a fate, unless a graver one is known.
+fn raise(fates: &mut Fates, seat: &Seat, fate: Fate) {
+    let known = fates.entry(seat.node.clone()).or_insert(fate);
+    *known = fate.max(*known);
+}
+
+/// Has this member of a first configuration served in another placement before it heard of it? Then a
+/// majority has gone on by gossip, and the configuration is void.
+fn declines(first: &Configuration, voter: Voter, served: &BTreeSet<NodeId>) -> bool {
+    first.stamp.epoch == 0
+        && first.seat(voter).is_some()
+        && !served.is_empty()
+        && *served != first.placement()
+}

@@ -1,0 +1,34 @@
+//! `Report`: the one message, a request as well as a reply.
+
+use std::collections::BTreeSet;
+
+use super::configuration::{Configuration, Fates, Seat, Stamp, Voter};
+use super::synod::Synod;
+use crate::store::placement::NodeId;
+
+/// The state of a node. What it says of votes, fates and grants holds for the configuration of its stamp.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    /// The seat that the sender has or wants.
+    pub sender: Seat,
+    /// The generation by which gossip knows its process.
+    pub gossip_generation: i64,
+    /// Its process ends. It serves and proposes no more.
+    pub is_goodbye: bool,
+    /// The stamp of its configuration.
+    pub stamp: Stamp,
+    /// That configuration, unless the receiver is known to have it.
+    pub configuration: Option<Configuration>,
+    /// Its vote on the next one.
+    pub synod: Synod<Configuration>,
+    /// Its grants have expired to all whom the accepted configuration drops.
+    pub vote_counts: bool,
+    /// The members with which it has had no contact for long.
+    pub unheard: Vec<Voter>,
+    /// What it knows of the end of members.
+    pub fates: Fates,
+    /// The last placement in which it has served, while it is dormant.
+    pub served: BTreeSet<NodeId>,
+    /// In a reply: it grants a lease to the caller.
+    pub grants: bool,
+}

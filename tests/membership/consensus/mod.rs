@@ -1,0 +1,5 @@
+//! Does the consensus of a store keep its promises? Its deciding code runs here without threads or clocks.
+
+mod cases;
+mod orders;
+mod world;

@@ -1,0 +1,262 @@
+//! `World`: cores on a network that cuts, delays and reorders, with clocks of different rates.
+//!
+//! It checks all the time that a stamp names one configuration, that no process has a lease when any node
+//! knows that it was dropped, and that a dropped process never has a seat again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use thrifty_p2p::location::Location;
+use thrifty_p2p::membership::Rng;
+use thrifty_p2p::store::consensus::{
+    Configuration, Core, Promises, Report, Sight, Stamp, Standing,
+};
+use thrifty_p2p::store::placement::NodeId;
+
+/// The time between two ticks, and between two calls to a node.
+const STEP_MS: u64 = 250;
+
+pub fn location(at: usize) -> Location {
+    Location::new("127.0.0.1", at as u16 + 1).unwrap()
+}
+
+pub struct Process {
+    pub core: Core,
+    pub sight: Sight,
+    /// It takes no step until then.
+    pub paused_until: u64,
+    /// Its own calls pass, and no others.
+    pub refuses_calls: bool,
+    /// Of its clock, in per cent.
+    rate: u64,
+}
+
+struct Call {
+    from: usize,
+    /// The generation of the calling process.
+    caller: i64,
+    to: usize,
+    asked_at: u64,
+    request: Report,
+    reply: Option<Report>,
+}
+
+pub struct World {
+    pub now: u64,
+    pub rng: Rng,
+    pub processes: Vec<Process>,
+    /// Nothing passes from the first to the second.
+    pub cuts: BTreeSet<(usize, usize)>,
+    pub max_delay: usize,
+    seed: u64,
+    is_durable: bool,
+    locations: Vec<Location>,
+    /// By the time of their arrival.
+    calls: BTreeMap<(u64, u64), Box<Call>>,
+    chosen: BTreeMap<Stamp, Configuration>,
+    dropped: BTreeSet<NodeId>,
+}
+
+impl World {
+    /// Nodes that are settled by gossip, and have not exchanged a report yet.
+    pub fn new(seed: u64, count: usize, is_durable: bool) -> World {
+        let mut world = World {
+            now: 1,
+            rng: Rng::new(seed),
+            processes: Vec::new(),
+            cuts: BTreeSet::new(),
+            max_delay: 20,
+            seed,
+            is_durable,
+            locations: (0..count).map(location).collect(),
+            calls: BTreeMap::new(),
+            chosen: BTreeMap::new(),
+            dropped: BTreeSet::new(),
+        };
+        for at in 0..count {
+            let mut process = world.start(at, None);
+            process.sight.serving =
+                Some((0..count).map(|at| NodeId::new(location(at), 1)).collect());
+            process.sight.is_settled = true;
+            world.processes.push(process);
+        }
+        world
+    }
+
+    /// Nodes that all serve.
+    pub fn serving(seed: u64, count: usize, is_durable: bool) -> World {
+        let mut world = World::new(seed, count, is_durable);
+        assert!(world.run_until(2_000, World::all_serve), "seed {seed}");
+        world
+            .processes
+            .iter_mut()
+            .for_each(|it| it.sight.serving = None);
+        world
+    }
+
+    fn start(&mut self, at: usize, saved: Option<Promises>) -> Process {
+        let (generation, rate) = (self.now as i64, 100 + self.rng.below(10) as u64);
+        let promises = saved.unwrap_or(Promises {
+            voter: self.rng.bits(),
+            ..Promises::default()
+        });
+        let node = NodeId::new(location(at), generation);
+        Process {
+            core: Core::new(self.now * rate / 100, node, self.is_durable, promises),
+            sight: Sight {
+                generation,
+                ring: self.locations.iter().cloned().collect(),
+                ..Sight::default()
+            },
+            paused_until: 0,
+            refuses_calls: false,
+            rate,
+        }
+    }
+
+    pub fn restart(&mut self, at: usize) {
+        let saved = self.is_durable.then(|| self.processes[at].core.promises());
+        self.processes[at] = self.start(at, saved);
+    }
+
+    pub fn cut_off(&mut self, side: &[usize]) {
+        for other in (0..self.processes.len()).filter(|at| !side.contains(at)) {
+            self.cuts
+                .extend(side.iter().flat_map(|at| [(*at, other), (other, *at)]));
+        }
+    }
+
+    pub fn declare_gone(&mut self, at: usize, gone: usize) -> bool {
+        let now = self.clock(at);
+        self.processes[at].core.declare_gone(now, &location(gone))
+    }
+
+    pub fn clock(&self, at: usize) -> u64 {
+        self.now * self.processes[at].rate / 100
+    }
+
+    pub fn standing(&self, at: usize) -> Option<Standing> {
+        self.processes[at].core.standing(self.clock(at))
+    }
+
+    pub fn serves(&self, at: usize) -> bool {
+        self.standing(at)
+            .is_some_and(|it| self.clock(at) < it.lease_until)
+    }
+
+    pub fn all_serve(&self) -> bool {
+        (0..self.processes.len()).all(|at| self.serves(at))
+    }
+
+    pub fn latest(&self) -> &Configuration {
+        self.chosen.values().next_back().unwrap()
+    }
+
+    pub fn run(&mut self, time: u64) {
+        self.run_until(time, |_| false);
+    }
+
+    /// Has it become true within that time?
+    pub fn run_until(&mut self, time: u64, is_done: impl Fn(&World) -> bool) -> bool {
+        (0..time.div_ceil(STEP_MS)).any(|_| {
+            let end = self.now + STEP_MS;
+            (0..self.processes.len()).for_each(|at| self.tick(at));
+            while let Some(first) = self.calls.first_entry().filter(|it| it.key().0 < end) {
+                self.now = first.key().0;
+                let call = first.remove();
+                self.deliver(call);
+            }
+            self.now = end;
+            is_done(self)
+        })
+    }
+
+    fn tick(&mut self, from: usize) {
+        let (asked_at, process) = (self.clock(from), &mut self.processes[from]);
+        if process.paused_until > self.now {
+            return;
+        }
+        process
+            .core
+            .tick(asked_at, process.sight.clone(), self.rng.bits());
+        let caller = process.sight.generation;
+        self.check(from);
+        for to in 0..self.processes.len() {
+            if to != from && !self.cuts.contains(&(from, to)) {
+                let request = self.processes[from]
+                    .core
+                    .request(asked_at, &self.locations[to]);
+                self.send(
+                    self.now,
+                    Box::new(Call {
+                        from,
+                        caller,
+                        to,
+                        asked_at,
+                        request,
+                        reply: None,
+                    }),
+                );
+            }
+        }
+    }
+
+    fn send(&mut self, at: u64, call: Box<Call>) {
+        let arrival = at + self.rng.below(self.max_delay) as u64;
+        self.calls.insert((arrival, self.rng.bits()), call);
+    }
+
+    fn deliver(&mut self, mut call: Box<Call>) {
+        let at = if call.reply.is_some() {
+            call.from
+        } else {
+            call.to
+        };
+        let (now, random, process) = (self.clock(at), self.rng.bits(), &mut self.processes[at]);
+        let paused_until = process.paused_until;
+        match &call.reply {
+            _ if paused_until > self.now => return self.send(paused_until, call),
+            Some(_) if process.sight.generation != call.caller => return,
+            Some(reply) => {
+                process
+                    .core
+                    .on_reply(now, (call.asked_at, &call.request), reply, random)
+            }
+            None if process.refuses_calls => return,
+            None => {
+                call.reply = Some(process.core.on_request(now, &call.request, random));
+                if !self.cuts.contains(&(call.to, call.from)) {
+                    self.send(self.now, call);
+                }
+            }
+        }
+        self.check(at);
+    }
+
+    fn check(&mut self, at: usize) {
+        let (seed, Some(standing)) = (self.seed, self.standing(at)) else {
+            return;
+        };
+        let has_lease = self.clock(at) < standing.lease_until;
+        assert!(
+            !(has_lease && self.dropped.contains(&standing.me)),
+            "seed {seed}: {at} was dropped and serves"
+        );
+        let next = standing.configuration;
+        if let Some(known) = self.chosen.get(&next.stamp) {
+            return assert_eq!(*known, next, "seed {seed}");
+        }
+        assert!(
+            !self.dropped.iter().any(|node| next.contains(node)),
+            "seed {seed}: one returns in {next:?}"
+        );
+        let before = self
+            .chosen
+            .values()
+            .flat_map(|it| &it.seats)
+            .map(|seat| &seat.node);
+        self.dropped
+            .extend(before.filter(|node| !next.contains(node)).cloned());
+        self.chosen.insert(next.stamp, next);
+        (0..self.processes.len()).for_each(|at| self.check(at));
+    }
+}
