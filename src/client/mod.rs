@@ -1,6 +1,7 @@
 //! Clients of a store. [`RingClient`] is the one to take: it has every operation, and calls the primary
 //! of each key. [`StoreClient`] calls one node, which may be a legacy node.
 
+mod by_node;
 pub(crate) mod open_write;
 pub mod ring;
 mod router;
@@ -8,6 +9,7 @@ pub(crate) mod topology;
 mod values;
 
 use std::cell::Cell;
+use std::slice;
 use std::time::Duration;
 
 use log::debug;
@@ -15,20 +17,18 @@ use log::debug;
 pub use self::ring::RingClient;
 use self::values::check_size;
 pub use self::values::{Conditional, Versioned};
-use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient, Write};
+use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::key_writes::{Condition, WriteReply, WriteRequest};
-use crate::store::placement::NodeId;
 use crate::store::primary_clocks::PrimaryClocks;
 use crate::store::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::types::{CLIENT_TIMEOUT, Client, expiry_of, unix_millis};
 use crate::store::versions::Value;
-use crate::store::wire::{from_request, refused};
-use crate::store::write_forwarder::ANY_GENERATION;
+use crate::store::wire::refused;
 use crate::sys::{Instant, thread};
 
 /// Longer than a node retries before it refuses, so that the client receives the reason.
@@ -51,10 +51,9 @@ pub struct StoreClient {
     /// The index of the one that is called.
     called: Cell<usize>,
     dialer: Dialer,
-    pool: Pool<Client>,
+    /// Each connection has the clock of its node.
+    pool: Pool<(Client, PrimaryClocks)>,
     ids: WriteIds,
-    /// By which a write tells when it is too late.
-    clocks: PrimaryClocks,
     /// The nodes do not know the acknowledged methods.
     is_legacy: Cell<bool>,
 }
@@ -68,13 +67,13 @@ impl StoreClient {
     /// A client that calls the first of `nodes`, of which there is at least one. Connects by
     /// `dialer`, which may have an identity. Makes no call yet.
     pub fn of(dialer: Dialer, nodes: Vec<Location>) -> StoreClient {
+        let connection = |input, output| (Client::new(input, output), PrimaryClocks::default());
         StoreClient {
             nodes,
             called: Cell::new(0),
-            pool: Pool::new(dialer.clone(), StoreSyncClient::new, TIMEOUTS),
+            pool: Pool::new(dialer.clone(), connection, TIMEOUTS),
             dialer,
             ids: WriteIds::default(),
-            clocks: PrimaryClocks::default(),
             is_legacy: Cell::new(false),
         }
     }
@@ -95,7 +94,7 @@ impl StoreClient {
     pub fn read(&self, key: &[u8]) -> Result<Versioned, Error> {
         self.or_legacy(
             || {
-                let read = |client: &mut Client| client.fetch(key.to_vec());
+                let read = |(client, _): &mut (Client, _)| client.fetch(key.to_vec());
                 let read = self.at_any(|node| self.pool.call(node, read))?;
                 Ok(read.into())
             },
@@ -181,7 +180,7 @@ impl StoreClient {
     pub fn list(&self, prefix: &[u8], cursor: &[u8], limit: usize) -> Result<KeyPage, Error> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
         self.at_any(|node| {
-            self.pool.call(node, |client| {
+            self.pool.call(node, |(client, _)| {
                 client.list_keys(prefix.to_vec(), cursor.to_vec(), limit)
             })
         })
@@ -220,24 +219,17 @@ impl StoreClient {
         request: &WriteRequest,
         is_retry: &Cell<bool>,
     ) -> Result<WriteOutcome, Error> {
-        let node = NodeId::new(location.clone(), ANY_GENERATION);
-        if self.clocks.is_needed(&node, Instant::now()) {
-            let ask = |client: &mut Client| client.write_as_primary(Vec::new(), ANY_GENERATION);
-            let clock = self.pool.call(location, ask)?.clock.unwrap_or(0);
-            self.clocks.record(node.clone(), clock, Instant::now());
-        }
-        // What is known now is not too old. Otherwise the write would come too late.
-        let time = |time| self.clocks.time(&node, time, Instant::now()).unwrap_or(0);
-        let write = from_request(request, (time(request.started), time(request.deadline)));
-        let was_tried = is_retry.get();
-        let written = self.pool.call(location, |client| {
-            client.write_many(vec![Write {
-                is_retry: Some(is_retry.replace(true)),
-                ..write.clone()
-            }])
+        let was_tried = Cell::new(false);
+        let written = self.pool.call(location, |(client, clock)| {
+            was_tried.set(is_retry.get());
+            by_node::write(
+                (client, clock),
+                location,
+                slice::from_ref(request),
+                is_retry,
+            )
         });
-        let written = written.map_err(|e| e.of_attempt(was_tried))?;
-        let why = match written.into_iter().next().map(WriteReply::from) {
+        let why = match written.map_err(|e| e.of_attempt(was_tried.get()))?.pop() {
             Some(WriteReply::Done(outcome)) => return Ok(outcome),
             Some(WriteReply::Refused(why)) => why,
             _ => "a write without its result".into(),

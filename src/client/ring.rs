@@ -7,10 +7,12 @@
 //! The keys of one call go to each primary in few messages. The keys of different threads are
 //! batched too ([`Batcher`]): share one client between threads instead of connecting several.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::by_node;
 use super::open_write::{Late, OpenWrite, Unwritten, WriteResults, existed};
 use super::router::Router;
 use super::topology::{Access, Target};
@@ -24,12 +26,13 @@ use crate::rpc::dialer::Dialer;
 use crate::store::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::list::list;
 use crate::store::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
-use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::placement::{Key, Placement};
+use crate::store::primary_clocks::PrimaryClocks;
 use crate::store::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::types::{Client, unix_millis};
 use crate::store::versions::Value;
-use crate::store::wire::{from_request, refused};
-use crate::store::write_forwarder::{ANY_GENERATION, ForwardedWrite, WriteForwarder};
+use crate::store::wire::refused;
+use crate::store::write_forwarder::{ForwardedWrite, WriteForwarder};
 use crate::sys::{Instant, Mutex};
 
 /// The most bytes of keys in a page of a listing.
@@ -282,19 +285,19 @@ impl RingClient {
                 self.writes.send(writes.collect())
             }
             Target::Proxy(node) => {
-                let callee = NodeId::new(node.clone(), ANY_GENERATION);
-                let writes = requests.iter().map(|request| {
-                    let times = self.writes.times_at(&callee, request)?;
-                    Some(from_request(request, times))
+                let was_tried = Cell::new(requests.iter().any(|request| request.is_retry));
+                let was_sent = Cell::new(false);
+                let replies = self.router.pool(target).call(node, |client| {
+                    was_tried.set(was_tried.get() || was_sent.get());
+                    by_node::write(
+                        (client, &PrimaryClocks::default()),
+                        node,
+                        &requests,
+                        &was_sent,
+                    )
                 });
-                let Some(writes) = writes.collect::<Option<Vec<_>>>() else {
-                    return Ok(Vec::new());
-                };
-                let write = |node: &mut Client| node.write_many(writes.clone());
-                let is_retry = requests.iter().any(|request| request.is_retry);
-                let replies = self.router.pool(target).call(node, write);
-                let replies = replies.map_err(|e| e.of_attempt(is_retry))?.into_iter();
-                replies.map(|reply| Some(reply.into())).collect()
+                let replies = replies.map_err(|e| e.of_attempt(was_tried.get()))?;
+                replies.into_iter().map(Some).collect()
             }
         };
         let result = |reply| match reply {

@@ -19,6 +19,9 @@ use crate::location::Location;
 use crate::locator;
 use crate::sys::Instant;
 
+/// By how much a sender's idea of this node's clock may be ahead of it.
+const MAX_DRIFT: Duration = Duration::from_secs(1);
+
 /// The most members in all placements of one message: 128 placements of 128 members. A member
 /// has 120 points in each placement, which take a kilobyte.
 pub const MAX_LISTED_NODES: usize = 16_384;
@@ -374,7 +377,8 @@ pub fn to_requests(
 ) -> Result<Vec<WriteRequest>, DecodeError> {
     // Nobody makes another attempt of a write that began before.
     let lifetime = Duration::from_millis(ATTEMPT_LIFETIME_MS);
-    let earliest = Instant::now().checked_sub(lifetime).unwrap_or(clock);
+    let now = Instant::now();
+    let earliest = now.checked_sub(lifetime).unwrap_or(clock);
     let request = |write: wire::Write| {
         let key = write.key.ok_or("a write without a key")?;
         let is_named = write.id.is_some();
@@ -389,6 +393,8 @@ pub fn to_requests(
             Some(before) => clock.checked_sub(before),
             None => by_clock(write.started),
         };
+        // Older clients go on with the clock of the process that was here before.
+        let began = began.filter(|began| *began <= now + MAX_DRIFT);
         let until = by_clock(write.deadline);
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
         let value = write.value.map(|value| Value::of(&key, &value));

@@ -23,9 +23,6 @@ const MAX_BATCH: usize = 256 * 1024;
 /// Bytes that a write takes in a message beyond its key and value.
 const OVERHEAD: usize = 64;
 
-/// Stands for the process that is at a location, whatever its generation. It tells its clock.
-pub(crate) const ANY_GENERATION: i64 = 0;
-
 /// Is told when a primary could not be called, on the thread that called.
 type OnFailedCall = dyn Fn(&Location, &Error) + Send + Sync;
 
@@ -107,12 +104,6 @@ impl WriteForwarder {
         }
     }
 
-    /// The start and the deadline of a write by the clock of another process. None if that does
-    /// not tell its clock.
-    pub fn times_at(&self, process: &NodeId, request: &WriteRequest) -> Option<(i64, i64)> {
-        self.primaries.times_at(process, request)
-    }
-
     /// The nodes to which a call has been in progress for longer than `time`.
     pub fn slow(&self, time: Duration) -> Vec<Location> {
         self.primaries.pool.slow(time)
@@ -164,6 +155,7 @@ impl Primaries {
         Some(results.into_iter().map(WriteReply::from).collect())
     }
 
+    /// The start and the deadline of a write by the clock of a process. None if that does not tell it.
     fn times_at(&self, process: &NodeId, request: &WriteRequest) -> Option<(i64, i64)> {
         if self.clocks.is_needed(process, Instant::now()) {
             self.call(process, Vec::new(), &|| ())?;
