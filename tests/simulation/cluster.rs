@@ -17,7 +17,9 @@ use thrifty_p2p::shutdown::Shutdown;
 use thrifty_p2p::status::store::StoreStatus;
 
 use crate::disk::{Disk, Health};
-use crate::kernel::{self, Host, Link, ProcessId, address_of, eventually, ms, sleep};
+use crate::kernel::{
+    self, Host, Link, ProcessId, address_of, any, below, eventually, ms, sleep, up_to,
+};
 
 /// A network must be settled so long after its last fault.
 const SETTLE_TIME: Duration = ms(30_000);
@@ -170,6 +172,23 @@ impl Cluster {
             }),
             None => self.kill(host),
         }
+    }
+
+    /// Lets a node leave, and waits for that.
+    pub fn leave(&self, host: Host) {
+        self.interrupt(host);
+        assert_eq!(self.wait_for_end(host), &Ok(()));
+    }
+
+    /// All hosts lose power, start again in any order, and settle.
+    pub fn black_out(&mut self) {
+        let mut off = self.running();
+        off.iter().for_each(|host| self.cut_power(*host));
+        while !off.is_empty() {
+            sleep(up_to(any(&[10, 2_000])));
+            self.start(off.swap_remove(below(off.len())));
+        }
+        self.settle();
     }
 
     /// Waits for the end of a node.

@@ -79,8 +79,9 @@ impl Judge {
     /// Records an operation that has ended now, or without `is_certain` one that may take effect at any
     /// time from its start on.
     pub fn record(&self, key: &str, start: Duration, kind: Kind, is_certain: bool) {
+        // No virtual time passes between two calls, and times that touch would count as concurrent.
         let (start, end) = (
-            start.as_nanos() as u64,
+            start.as_nanos() as u64 + 1,
             is_certain.then(|| now().as_nanos() as u64),
         );
         let mut records = self.records();

@@ -6,6 +6,7 @@
 //! | `disk` | a disk that loses what was not synced |
 //! | `cluster` | hosts that run `storeserver`, and their faults |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
+//! | `scene` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
 //! | `worlds` | the tests |
 //!
@@ -20,6 +21,7 @@ mod kernel;
 #[path = "../../examples/consistency/linearizable.rs"]
 mod linearizable;
 mod run;
+mod scene;
 mod story;
 mod workload;
 mod worlds;

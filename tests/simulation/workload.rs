@@ -69,8 +69,8 @@ impl Workload {
             workload.spawn(host, |workload| {
                 while !workload.0.is_over.load(Relaxed) {
                     workload.run_client(10, || {
-                        sleep(up_to(60));
-                        kernel::wait_for_call("rebalance_status", up_to(2_000));
+                        sleep(up_to(200));
+                        kernel::wait_for_call("rebalance_status", up_to(4_000));
                     });
                 }
             });
@@ -90,7 +90,7 @@ impl Workload {
     /// Starts further clients, which make some calls in quick succession.
     pub fn rush(&self) {
         for host in CLIENTS {
-            self.spawn(host, |workload| workload.run_client(8, || sleep(up_to(4))));
+            self.spawn(host, |workload| workload.run_client(6, || sleep(up_to(4))));
         }
     }
 
@@ -111,7 +111,7 @@ impl Workload {
             "a call does not end"
         );
         cluster.settle();
-        sleep(ms(MAX_TTL as u64));
+        sleep(ms(MAX_TTL as u64) + self.0.skew.min(ms(1_000)));
         info!("reads all keys");
         let (judge, clients) = (
             self.judge(),
@@ -125,7 +125,7 @@ impl Workload {
             let read = judge
                 .read(client, key)
                 .expect("a settled network serves reads");
-            let may_live = key != LEASE || self.0.skew > ms(100);
+            let may_live = key != LEASE || self.0.skew > ms(1_000);
             assert!(
                 may_live || read.value.is_none(),
                 "a value outlives its time"

@@ -93,6 +93,14 @@ pub fn kill(process: ProcessId) {
     network.close_all(scheduler, process);
 }
 
+/// Resets the connections of a process at its own end, as a proxy may. What it has sent still arrives.
+pub fn reset_connections(process: ProcessId) {
+    let State {
+        scheduler, network, ..
+    } = &mut *state();
+    network.reset_all(scheduler, process);
+}
+
 /// SIGSTOP.
 pub fn stop(process: ProcessId) {
     state().scheduler.processes[process].is_stopped = true;

@@ -251,6 +251,14 @@ impl Network {
         }
     }
 
+    pub fn reset_all(&mut self, scheduler: &mut Scheduler, process: ProcessId) {
+        for id in 0..self.sockets.len() {
+            if self.sockets[id].process == process {
+                self.receive(scheduler, id, Packet::Reset);
+            }
+        }
+    }
+
     fn send(&mut self, scheduler: &mut Scheduler, id: SocketId, packet: Packet) {
         self.sockets[id].sent.push_back(packet);
         if self.sockets[id].sent.len() == 1 {

@@ -1,6 +1,10 @@
 //! The worlds. Each test is one, and runs under several seeds.
 
+mod copies;
+mod disks;
 mod full_disks;
+mod moves;
 mod random;
+mod retries;
 mod simulator;
 mod splits;

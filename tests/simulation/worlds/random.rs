@@ -14,9 +14,9 @@ use crate::workload::{CLIENTS, Workload};
 use Fault::*;
 
 /// No episode begins later.
-const LENGTH: Duration = ms(30_000);
+const LENGTH: Duration = ms(20_000);
 /// How wrong a clock is at most, in milliseconds.
-const MAX_SKEW: usize = 600_000;
+const MAX_SKEW: usize = 10 * 365 * 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
@@ -51,10 +51,10 @@ struct World {
 }
 
 fn run(options: &str, faults: &[Fault]) {
-    let (nodes, replicas) = (any(&[3, 3, 3, 4, 4, 4, 5, 5, 7]), any(&[2, 3, 3]));
+    let (nodes, replicas) = (any(&[3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 7]), any(&[2, 3, 3]));
     let cluster = Cluster::of(nodes, &format!("--replicas {replicas} {options}"));
     let skew = if faults.contains(&Clock) {
-        Duration::MAX
+        ms(200)
     } else {
         Duration::ZERO
     };
@@ -71,8 +71,9 @@ fn run(options: &str, faults: &[Fault]) {
             sleep(up_to(any(&[1, 30, 300, 1_500, 6_000])));
         }
         world.repair();
-        sleep(up_to(4_000));
+        sleep(up_to(14_000));
     }
+    sleep(ms(28_000).saturating_sub(now()));
     world.workload.finish(&world.cluster);
 }
 
@@ -182,22 +183,17 @@ impl World {
                     Link::DelaysCalls("write_as_primary", up_to(8_000)),
                 );
             }
-            Clock => return cluster.set_clock(host, any(&[1, -1]) * below(MAX_SKEW) as i64),
+            Clock => {
+                return cluster.set_clock(
+                    host,
+                    any(&[1, -1]) * below(any(&[600_000, MAX_SKEW])) as i64,
+                );
+            }
             Restart => return self.restart_ended(),
-            Blackout => return self.black_out(),
+            Blackout => return cluster.black_out(),
         }
         self.hit.push((fault, host));
         self.workload.learn_nodes(&self.cluster);
-    }
-
-    fn black_out(&mut self) {
-        let mut off = self.cluster.running();
-        off.iter().for_each(|host| self.cluster.cut_power(*host));
-        while !off.is_empty() {
-            sleep(up_to(any(&[10, 2_000])));
-            self.cluster.start(off.swap_remove(below(off.len())));
-        }
-        self.cluster.settle();
     }
 
     /// Starts the nodes again that were killed or have lost their power or their disk.

@@ -1,0 +1,164 @@
+//! `Scene`: a network, one key with a value, and single calls: for orders of events that hardly come by
+//! chance. The seed chooses the key, and so which node has which role.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use log::info;
+use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::store::placement::{Key, NodeId, Placement};
+
+use crate::cluster::{Cluster, client, location};
+use crate::judge::{Judge, value_of};
+use crate::kernel::{self, Host, below, eventually, ms, wait_for_call};
+
+/// The host of the calls that run in the background.
+pub const CLIENT: Host = 100;
+
+/// Derefs to its cluster.
+pub struct Scene {
+    cluster: Cluster,
+    /// Each call in the background has a clone.
+    pub judge: Arc<Judge>,
+    pub key: String,
+    neighbor: String,
+}
+
+/// The first N hosts in the order in which they own a key, when each has a node.
+pub fn owners<const N: usize>(key: &str) -> [Host; N] {
+    let placement = Placement::new((1..=N as Host).map(|host| NodeId::new(location(host), 1)));
+    let mut owners = placement.owners(Key::new(key.as_bytes()), N);
+    [(); N].map(|()| {
+        let owner = &owners.next().unwrap().location;
+        (1..).find(|host| location(*host) == *owner).unwrap()
+    })
+}
+
+/// The hosts of the next call of that method, which must come.
+pub fn next_call(method: &'static str) -> (Host, Host) {
+    wait_for_call(method, ms(20_000)).unwrap_or_else(|| panic!("nobody calls {method}"))
+}
+
+impl Scene {
+    /// A settled network of N nodes, and their hosts from the key's primary on.
+    pub fn of<const N: usize>(options: &str) -> (Scene, [Host; N]) {
+        let key = format!("key{}", below(1_000));
+        let owners = owners(&key);
+        (
+            Scene::new::<N>(Cluster::of(N as Host, options), key),
+            owners,
+        )
+    }
+
+    /// The same, but the first of those hosts has no node yet.
+    pub fn before_join<const N: usize>(options: &str) -> (Scene, [Host; N]) {
+        let mut keys = (below(1_000)..).map(|number| format!("key{number}"));
+        let key = keys.find(|key| owners::<N>(key)[0] == N as Host).unwrap();
+        let owners = owners(&key);
+        (
+            Scene::new::<N>(Cluster::of(N as Host - 1, options), key),
+            owners,
+        )
+    }
+
+    fn new<const N: usize>(cluster: Cluster, key: String) -> Scene {
+        let (mut others, wanted) = (
+            (0..).map(|number| format!("other{number}")),
+            owners::<N>(&key),
+        );
+        let neighbor = others.find(|other| owners(other) == wanted).unwrap();
+        let scene = Scene {
+            cluster,
+            judge: Arc::default(),
+            key,
+            neighbor,
+        };
+        assert!(scene.put(1));
+        scene.write_neighbor(1);
+        scene
+    }
+
+    /// Writes another key of the same owners. Until then the key's last write may be unfinished as they know,
+    /// and they would bring it to new owners whether keys move as they should or not.
+    pub fn write_neighbor(&self, host: Host) {
+        client(host).put(self.neighbor.as_bytes(), b"").unwrap();
+    }
+
+    /// Writes a new value at a node. Was it acknowledged?
+    pub fn put(&self, host: Host) -> bool {
+        let result = self.judge.put(&client(host), &self.key);
+        info!("has written at .{host}: {result:?}");
+        result.is_ok()
+    }
+
+    /// Deletes the key at a node, which must succeed.
+    pub fn delete(&self, host: Host) {
+        info!("deletes at .{host}");
+        self.judge.delete(&client(host), &self.key).unwrap();
+    }
+
+    /// Reads at a node. None if that fails.
+    pub fn read(&self, host: Host) -> Option<Option<u64>> {
+        let result = self
+            .judge
+            .read(&client(host), &self.key)
+            .map(|read| value_of(&read.value));
+        info!("has read at .{host}: {result:?}");
+        result.ok()
+    }
+
+    /// Starts a call in the background, by a client that tries these nodes in turn. Returns its process.
+    pub fn begin<T>(
+        &self,
+        hosts: &[Host],
+        call: impl FnOnce(&Judge, &StoreClient, &str) -> T + Send + 'static,
+    ) -> kernel::ProcessId {
+        info!("begins a call at {hosts:?}");
+        let (judge, key) = (self.judge.clone(), self.key.clone());
+        let nodes = hosts.iter().copied().map(location).collect();
+        kernel::start(CLIENT, move || {
+            drop(call(
+                &judge,
+                &StoreClient::of(Dialer::default(), nodes),
+                &key,
+            ))
+        })
+    }
+
+    pub fn wait_for_calls(&self) {
+        assert!(
+            eventually(ms(60_000), || Arc::strong_count(&self.judge) == 1),
+            "a call does not end"
+        );
+    }
+
+    /// Heals the links, reads and writes in the settled network, and lets the judge check all.
+    pub fn finish(self) {
+        self.heal();
+        self.wait_for_calls();
+        self.settle();
+        for host in self.running() {
+            assert!(self.read(host).is_some(), "a settled network serves reads");
+        }
+        assert!(
+            self.put(self.running()[0]),
+            "a settled network serves writes"
+        );
+        self.judge.check();
+    }
+}
+
+impl Deref for Scene {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Scene {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+}

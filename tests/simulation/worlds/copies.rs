@@ -1,0 +1,192 @@
+//! A primary fails, or an owner does not reply, between the copies of one write.
+
+use crate::cluster::client;
+use crate::judge::Judge;
+use crate::kernel::Link::{DelaysCalls, Drops};
+use crate::kernel::{Host, Link, any, ms, one_in, sleep, up_to};
+use crate::run::simulate;
+use crate::scene::{Scene, next_call};
+
+/// Copies never arrive, and all other calls do.
+const NO_COPIES: Link = DelaysCalls("replicate", ms(1_000_000));
+
+/// A write at the first of `nodes` has reached all owners but one.
+fn write_without(scene: &Scene, nodes: &[Host], missed: Host) {
+    scene.spoil(&nodes[..1], &[missed], NO_COPIES);
+    scene.begin(nodes, Judge::put);
+    next_call("replicate");
+    sleep(ms(100));
+}
+
+#[test]
+fn a_copy_that_one_owner_has_is_not_read_before_all_have_it() {
+    simulate(2, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        scene.spoil(&[next], &[last], NO_COPIES);
+        write_without(&scene, &[dies], last);
+        scene.kill(dies);
+        scene.begin(&[next], Judge::read);
+        sleep(ms(3_000));
+        scene.kill(next);
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_write_of_a_dead_primary_takes_effect_for_good_or_not_at_all() {
+    simulate(4, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        write_without(&scene, &[dies], any(&[next, last]));
+        scene.kill(dies);
+        assert!(scene.read(next).is_some());
+        scene.kill(next);
+        scene.finish();
+    });
+}
+
+#[test]
+fn an_acknowledged_write_is_at_every_owner() {
+    simulate(2, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        write_without(&scene, &[dies], last);
+        sleep(ms(3_000));
+        scene.kill(dies);
+        scene.kill(next);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_was_given_up_has_no_effect_when_its_copies_arrive_again() {
+    simulate(2, || {
+        let (scene, [primary, _, far]) = Scene::of("");
+        let before = scene.read(primary);
+        write_without(&scene, &[primary], far);
+        sleep(ms(16_000));
+        scene.heal();
+        sleep(ms(3_000));
+        assert_eq!(scene.read(far), before);
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_undo_of_a_write_does_not_bring_an_expired_value_back() {
+    simulate(2, || {
+        let (scene, [primary, _, far]) = Scene::of("");
+        scene
+            .judge
+            .put_expiring(&client(primary), &scene.key, ms(1), ms(1))
+            .unwrap();
+        write_without(&scene, &[primary], far);
+        sleep(ms(16_000));
+        scene.heal();
+        assert_eq!(scene.read(far), Some(None));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_replay_shows_no_write_whose_undo_another_owner_has() {
+    simulate(3, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        let before = scene.read(dies);
+        write_without(&scene, &[dies], last);
+        scene.spoil(&[dies], &[next], NO_COPIES);
+        sleep(ms(13_000));
+        scene.spoil(&[dies], &[last], Link::Delays(ms(0)));
+        scene.spoil(&[last], &[next], DelaysCalls("replicate", up_to(900)));
+        sleep(ms(3_000));
+        scene.kill(dies);
+        assert_eq!(scene.read(next), before);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_was_replaced_before_it_was_finished_is_not_acknowledged_beside_the_other() {
+    simulate(4, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        let before = scene.judge.read(&client(dies), &scene.key).unwrap();
+        scene.spoil(&[last], &[next], DelaysCalls("replicate", ms(900)));
+        write_without(&scene, &[dies, last], next);
+        scene.kill(dies);
+        scene.begin(&[next], move |judge, client, key| {
+            judge.swap(client, key, Some(&before))
+        });
+        scene.wait_for_calls();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_primary_that_hung_or_slept_does_not_answer_without_the_write_it_missed() {
+    simulate(6, || {
+        let (scene, [hangs, next, third, fourth]) = Scene::of("");
+        let reader = client(hangs);
+        scene.judge.read(&reader, &scene.key).unwrap();
+        if one_in(2) {
+            scene.begin(&[hangs, next], Judge::put);
+            next_call("replicate");
+        }
+        scene.stop(hangs);
+        scene.spoil(&[next, third, fourth], &[hangs], Drops);
+        assert!(scene.put(next));
+        if one_in(2) {
+            scene.kill(next);
+        }
+        scene.heal();
+        scene.resume(hangs);
+        let _ = scene.judge.read(&reader, &scene.key);
+        scene.finish();
+    });
+}
+
+#[test]
+fn copies_that_arrive_after_the_death_of_their_primary_change_nothing() {
+    simulate(2, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        let before = scene.read(dies);
+        scene.spoil(&[dies], &[next, last], DelaysCalls("replicate", ms(20_000)));
+        scene.begin(&[dies], Judge::put);
+        next_call("replicate");
+        sleep(ms(100));
+        scene.kill(dies);
+        sleep(ms(22_000));
+        assert_eq!(scene.read(next), before);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_value_that_has_expired_is_not_read_and_does_not_come_back_at_the_next_primary() {
+    simulate(3, || {
+        let (scene, [dies, next, _]) = Scene::of("");
+        scene
+            .judge
+            .put_expiring(&client(dies), &scene.key, ms(300), ms(5))
+            .unwrap();
+        sleep(ms(305));
+        assert_eq!(scene.read(dies), Some(None));
+        scene.set_clock(next, -60_000);
+        scene.kill(dies);
+        scene.finish();
+    });
+}
+
+#[test]
+fn of_many_writes_on_one_condition_one_is_made() {
+    simulate(3, || {
+        let (scene, hosts) = Scene::of::<3>("");
+        let before = scene.judge.read(&client(1), &scene.key).unwrap();
+        scene.spoil(&hosts, &hosts, DelaysCalls("replicate", ms(100)));
+        for host in hosts {
+            let before = before.clone();
+            scene.begin(&[host], move |judge, client, key| {
+                judge.swap(client, key, Some(&before))
+            });
+        }
+        scene.wait_for_calls();
+        scene.finish();
+    });
+}

@@ -1,0 +1,160 @@
+//! Keys move while something else happens.
+
+use crate::cluster::client;
+use crate::judge::Judge;
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
+use crate::kernel::{any, ms, sleep, up_to};
+use crate::run::simulate;
+use crate::scene::{Scene, next_call};
+
+#[test]
+fn a_key_is_read_written_and_listed_in_every_step_of_its_move() {
+    simulate(6, || {
+        let (mut scene, hosts @ [joins, old, third]) = Scene::before_join("--replicas 1");
+        let slow = DelaysCalls("rebalance_status", ms(200) + up_to(400));
+        scene.spoil(&hosts, &[old], slow);
+        scene.spoil(&[old], &hosts, slow);
+        scene.spoil(
+            &[joins],
+            &[any(&[old, third])],
+            DelaysCalls("pull", up_to(900)),
+        );
+        scene.start(joins);
+        for _ in 0..25 {
+            sleep(up_to(200));
+            assert!(scene.put(any(&[old, third])));
+            assert!(scene.read(any(&[old, third])).is_some());
+        }
+        scene.judge.list(&client(old)).unwrap();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_that_its_new_owner_still_lacks_is_read_and_listed() {
+    simulate(2, || {
+        let (mut scene, [joins, old]) = Scene::before_join("--replicas 1");
+        scene.spoil(&[joins], &[old], DelaysCalls("pull", ms(60_000)));
+        scene.start(joins);
+        sleep(ms(500));
+        scene.begin(&[joins], |judge, client, _| judge.list(client));
+        assert!(scene.read(joins).is_some() && scene.read(old).is_some());
+        sleep(ms(500));
+        scene.finish();
+    });
+}
+
+#[test]
+fn two_primaries_of_a_key_do_not_both_delete_its_value() {
+    simulate(4, || {
+        let (mut scene, [joins, old, other]) = Scene::before_join("");
+        let (found, told) = std::sync::mpsc::channel();
+        scene.spoil(&[old], &[other, joins], DelaysCalls("replicate", ms(900)));
+        for host in [old, other] {
+            let found = found.clone();
+            scene.begin(&[host], move |judge, client, key| {
+                found.send(judge.delete(client, key).ok())
+            });
+            if host == old {
+                next_call("replicate");
+                scene.start(joins);
+                sleep(ms(400));
+            }
+        }
+        scene.wait_for_calls();
+        assert_ne!(told.try_iter().collect::<Vec<_>>(), [Some(true); 2]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_in_progress_reaches_a_joining_node() {
+    simulate(4, || {
+        let (mut scene, [joins, old, other]) = Scene::before_join("--replicas 2");
+        scene.spoil(&[old], &[other], DelaysCalls("replicate", up_to(900)));
+        scene.begin(&[old], Judge::put);
+        next_call("replicate");
+        scene.start(joins);
+        sleep(up_to(500));
+        scene.begin(&[joins], Judge::put);
+        scene.wait_for_calls();
+        scene.read(other);
+        scene.leave(old);
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_keys_of_a_leaving_node_that_dies_come_from_the_next_owner() {
+    simulate(2, || {
+        let (scene, [leaves, next, new]) = Scene::of("--replicas 2");
+        scene.spoil(&[new], &[leaves], DelaysCalls("pull", ms(60_000)));
+        scene.interrupt(leaves);
+        sleep(ms(1_500));
+        scene.kill(leaves);
+        scene.settle();
+        scene.kill(next);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_waits_for_another_one_when_its_successor_has_died() {
+    simulate(2, || {
+        let (scene, [leaves, dies, last]) = Scene::of("--replicas 1");
+        scene.spoil(&[dies], &[leaves], DelaysCalls("pull", ms(60_000)));
+        scene.interrupt(leaves);
+        sleep(ms(500));
+        scene.kill(dies);
+        assert!(scene.wait_for_end(leaves).is_ok() && scene.read(last).is_some());
+        scene.finish();
+    });
+}
+
+#[test]
+fn what_the_first_node_of_a_network_wrote_outlives_it() {
+    simulate(2, || {
+        let (mut scene, [first]) = Scene::of("");
+        scene.start(2);
+        scene.settle();
+        scene.kill(first);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_on_the_other_side_of_a_split_is_not_missing_even_at_a_node_that_joins() {
+    simulate(4, || {
+        let (mut scene, [owner, other, third]) = Scene::of("--replicas 1");
+        let link = any(&[Drops, Rejects]);
+        scene.spoil(&[owner], &[other, third, 4], link);
+        scene.spoil(&[other, third, 4], &[owner], link);
+        sleep(ms(12_000));
+        scene.start_with(4, &format!("-h {}", crate::cluster::location(other)));
+        sleep(ms(1_000));
+        assert_eq!([scene.read(other), scene.read(4)], [None; 2]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn what_one_side_of_a_split_has_written_or_deleted_stays_however_often_it_comes() {
+    simulate(3, || {
+        let (scene, hosts) = Scene::of::<3>("");
+        for is_deleted in [false, true] {
+            scene.split(&[any(&hosts)], Rejects);
+            sleep(ms(8_000));
+            let host = any(&hosts);
+            match is_deleted {
+                true => scene.delete(host),
+                false => assert!(scene.put(host)),
+            }
+            scene.write_neighbor(host);
+            scene.heal();
+            sleep(ms(8_000));
+            scene.settle();
+            assert!(scene.read(any(&hosts)).is_some());
+        }
+        scene.finish();
+    });
+}

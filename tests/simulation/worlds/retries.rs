@@ -1,0 +1,127 @@
+//! An attempt of a write comes late, or again, when much has happened since the first one.
+
+use crate::cluster::client;
+use crate::judge::Judge;
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
+use crate::kernel::{self, Host, ProcessId, ms, sleep};
+use crate::run::simulate;
+use crate::scene::{CLIENT, Scene, next_call};
+
+/// The first of `nodes` gets a write whose reply is lost. The client, which is returned, stands still.
+fn lose_reply<T: 'static>(
+    scene: &Scene,
+    nodes: &[Host],
+    call: fn(&Judge, &thrifty_p2p::client::StoreClient, &str) -> T,
+) -> ProcessId {
+    let writer = scene.begin(nodes, call);
+    next_call("write_many");
+    scene.spoil(&nodes[..1], &[CLIENT], Drops);
+    sleep(ms(300));
+    kernel::stop(writer);
+    kernel::reset_connections(writer);
+    scene.heal();
+    scene.write_neighbor(nodes[0]);
+    writer
+}
+
+/// The value of that write is read and replaced. Then its client repeats it.
+fn repeat(scene: Scene, writer: ProcessId) {
+    let host = scene.running()[0];
+    assert!(scene.read(host).is_some() && scene.put(host));
+    kernel::resume(writer);
+    scene.finish();
+}
+
+#[test]
+fn a_write_is_not_run_again_by_its_primary() {
+    simulate(2, || {
+        let (scene, hosts) = Scene::of::<1>("");
+        let writer = lose_reply(&scene, &hosts, Judge::put);
+        repeat(scene, writer);
+    });
+}
+
+#[test]
+fn a_write_is_not_run_again_by_the_next_owner() {
+    simulate(2, || {
+        let (scene, hosts) = Scene::of::<3>("");
+        let writer = lose_reply(&scene, &hosts, Judge::put);
+        scene.kill(hosts[0]);
+        repeat(scene, writer);
+    });
+}
+
+#[test]
+fn a_write_is_not_run_again_by_a_primary_that_is_still_joining() {
+    simulate(2, || {
+        let (mut scene, [joins, first, second]) = Scene::before_join("");
+        let writer = lose_reply(&scene, &[first, second], Judge::put);
+        scene.spoil(&[joins], &[first, second], DelaysCalls("pull", ms(60_000)));
+        scene.start(joins);
+        sleep(ms(500));
+        assert!(scene.read(first).is_some() && scene.put(first));
+        kernel::resume(writer);
+        scene.wait_for_calls();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_is_not_run_again_after_a_rolling_restart() {
+    simulate(2, || {
+        let (mut scene, hosts) = Scene::of::<3>("");
+        let writer = lose_reply(&scene, &hosts, Judge::put);
+        for host in hosts {
+            scene.leave(host);
+            scene.start(host);
+            scene.settle();
+        }
+        repeat(scene, writer);
+    });
+}
+
+#[test]
+fn a_write_is_not_run_again_after_a_power_cut() {
+    simulate(3, || {
+        let (mut scene, hosts) = Scene::of::<2>("--data");
+        let writer = lose_reply(&scene, &hosts, Judge::put);
+        // The disks have the id of the last write only.
+        assert!(scene.read(1).is_some() && scene.put(1));
+        scene.black_out();
+        repeat(scene, writer);
+    });
+}
+
+#[test]
+fn an_attempt_that_arrives_after_a_minute_changes_nothing() {
+    simulate(2, || {
+        let (scene, [primary, other]) = Scene::of("");
+        let before = scene.read(primary);
+        scene.spoil(&[CLIENT], &[primary], DelaysCalls("write_many", ms(60_000)));
+        scene.begin(&[primary], Judge::put);
+        sleep(ms(61_000));
+        assert_eq!(scene.read(other), before);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_late_attempt_of_a_write_whose_condition_was_not_met_changes_nothing() {
+    simulate(3, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        scene.spoil(&[CLIENT], &[last], DelaysCalls("write_many", ms(5_000)));
+        let writer = scene.begin(&[last, dies], |judge, client, key| {
+            judge.swap(client, key, None)
+        });
+        next_call("write_many");
+        sleep(ms(1));
+        scene.spoil(&[CLIENT], &[last], Rejects);
+        kernel::reset_connections(writer);
+        scene.wait_for_calls();
+        scene.heal();
+        scene.kill(dies);
+        scene.judge.delete(&client(next), &scene.key).unwrap();
+        sleep(ms(6_000));
+        scene.finish();
+    });
+}
