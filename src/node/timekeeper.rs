@@ -200,7 +200,8 @@ impl Node {
     fn clock_of(&self, peer: &Location) -> Result<Option<Clock>, Error> {
         let began = self.monotonic();
         let reply = match self.call(CALL_TIMEOUT, peer, |peer| peer.network_time()) {
-            Err(e) if e.is_unknown_method() => return Ok(None),
+            // Not only an unknown method: a handler in another language may lack what its stubs have.
+            Err(Error::Remote(..)) => return Ok(None),
             reply => reply?,
         };
         let clock = self.clock().of_peer(&reply, began..=self.monotonic());

@@ -81,6 +81,17 @@ fn now(millis: u64) -> Now {
 }
 
 #[test]
+fn a_node_that_slept_until_it_may_be_forgotten_takes_a_new_generation() {
+    for (hours, is_new) in [(1, false), (25, true)] {
+        let mut sleeper = node(0);
+        sleeper.on_exchange(now(0), node(1).full_state());
+        let before = sleeper.generation();
+        sleeper.tick(now(hours * 3_600_000));
+        assert_eq!(sleeper.generation() != before, is_new, "{hours} h");
+    }
+}
+
+#[test]
 fn ten_nodes_that_start_at_once_with_one_seed_form_one_network() {
     for seed in 1..=100 {
         let mut simulator = hosts(10, seed);

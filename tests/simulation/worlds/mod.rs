@@ -1,5 +1,6 @@
 //! The worlds. Each test is one, and runs under several seeds.
 
+mod clocks;
 mod copies;
 mod disks;
 mod full_disks;
@@ -8,3 +9,4 @@ mod random;
 mod retries;
 mod simulator;
 mod splits;
+mod waits;

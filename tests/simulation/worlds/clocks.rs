@@ -1,0 +1,168 @@
+//! Wall clocks that are wrong or step, at every role, and machines that sleep.
+
+use std::time::Duration;
+
+use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::store::placement::Key;
+
+use crate::cluster::{Cluster, client, location, stats};
+use crate::kernel::{self, Host, Link, any, eventually, ms, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::story::has_logged;
+
+const HOUR: i64 = 3_600_000;
+/// By how much a clock is wrong, and how a node says that.
+const ERRORS: [(i64, &str); 3] = [
+    (HOUR, "1 hour"),
+    (48 * HOUR, "2 days"),
+    (87_660 * HOUR, "10 years"),
+];
+/// Longer than any run, and shorter than any error.
+const TTL: Duration = ms(1_800_000);
+const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"d", b"e", b"f"];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    First,
+    Newcomer,
+    Primary,
+    Replica,
+    Client,
+}
+
+fn write(host: Host, value: &[u8]) {
+    let client = client(host);
+    for key in KEYS {
+        client.put_expiring(key, value, TTL, None).unwrap();
+    }
+}
+
+fn check(host: Host, value: &[u8]) {
+    let client = client(host);
+    for key in KEYS {
+        assert_eq!(
+            client.get(key).unwrap().as_deref(),
+            Some(value),
+            "{}",
+            Key::new(key)
+        );
+    }
+}
+
+fn any_error() -> i64 {
+    any(&[1, -1]) * any(&ERRORS).0
+}
+
+#[test]
+fn no_clock_at_any_role_costs_a_value_or_changes_its_time_to_live() {
+    use Role::*;
+    simulate_seeds(30, |seed| {
+        let role = [First, Newcomer, Primary, Replica, Client][seed as usize % 5];
+        let (error, amount) = ERRORS[seed as usize % 3];
+        let (sign, direction) = [(1, "ahead of"), (-1, "behind")][seed as usize % 2];
+        let host = match role {
+            Client => kernel::host(),
+            First => 1,
+            Primary | Replica => 2,
+            Newcomer => 3,
+        };
+        let mut cluster = Cluster::new("");
+        cluster.set_clock(host, sign * error);
+        cluster.start(1);
+        cluster.settle();
+        write(1, b"first");
+        cluster.start(2);
+        cluster.start(3);
+        cluster.settle();
+        check(3, b"first");
+        let sentence = format!("your clock is {amount} {direction} ");
+        assert!(role == Client || eventually(ms(3_000), || has_logged(host, &sentence)));
+
+        let ring = RingClient::connect(&location(1)).unwrap();
+        let mut names = (0..).map(|number| format!("lock{number}").into_bytes());
+        let fits = |key: &Vec<u8>| {
+            role == Client || (ring.primary(key) == Some(location(host))) != (role == Replica)
+        };
+        let lock = names.find(fits).unwrap();
+        ring.put_expiring(&lock, b"held", ms(1_500)).unwrap();
+        // The clock steps by its error: of the two runs with that error, once each way.
+        cluster.set_clock(host, 0);
+        sleep(ms(1_200));
+        assert!(ring.get(&lock).unwrap().is_some(), "it expires early");
+        sleep(ms(400));
+        assert!(ring.get(&lock).unwrap().is_none(), "it outlives its time");
+
+        cluster.set_clock(host, -sign * error);
+        write(2, b"second");
+        let leaver = host.max(1);
+        cluster.interrupt(leaver);
+        assert_eq!(cluster.wait_for_end(leaver), &Ok(()));
+        cluster.start(leaver);
+        cluster.settle();
+        check(leaver, b"second");
+    });
+}
+
+#[test]
+fn a_network_is_restored_whole_if_one_clock_has_not_jumped_forward() {
+    simulate(3, || {
+        let mut cluster = Cluster::new("--data --replicas 1");
+        let before = [1, 2, 3].map(|host| (host, any(&[0, any_error()])));
+        for (host, error) in before {
+            cluster.set_clock(host, error);
+            cluster.start(host);
+        }
+        cluster.settle();
+        write(1, b"value");
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        let sound = any(&[1, 2, 3]);
+        for (host, error) in before {
+            let limit = if host == sound { 0 } else { i64::MAX };
+            cluster.set_clock(host, error + any_error().min(limit));
+            sleep(any(&[ms(0), up_to(1_000)]));
+            cluster.start_with(host, "");
+        }
+        cluster.settle();
+        check(sound, b"value");
+    });
+}
+
+#[test]
+fn the_later_write_of_a_split_wins_whatever_the_clocks_say_and_the_loss_is_counted() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, "");
+        (1..=3).for_each(|host| cluster.set_clock(host, any_error()));
+        cluster.split(&[3], Link::Drops);
+        let (earlier, later) = any(&[(1, 3), (3, 1)]);
+        sleep(ms(20_000));
+        write(earlier, b"earlier");
+        sleep(ms(100));
+        write(later, b"later");
+        cluster.heal();
+        cluster.settle();
+        check(2, b"later");
+        assert!(
+            eventually(ms(1_000), || losses() == KEYS.len() as i64),
+            "{}",
+            losses()
+        );
+    });
+}
+
+fn losses() -> i64 {
+    (1..=3).filter_map(|host| stats(host)?.superseded).sum()
+}
+
+#[test]
+fn a_machine_that_slept_has_no_old_value_and_no_loss_is_counted() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, "");
+        write(1, b"old");
+        kernel::start(100, || write(1, b"new"));
+        cluster.suspend(3, ms(7_000) + up_to(3_000));
+        check(3, b"new");
+        cluster.settle();
+        sleep(ms(200));
+        assert_eq!(losses(), 0);
+    });
+}
