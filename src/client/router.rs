@@ -39,6 +39,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that could not be reached is not called.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
+/// A node that has not replied for so long is the last one to be asked for the topology.
+const SLOW_CALL: Duration = Duration::from_millis(200);
+
 /// Messages of one call in flight at the same time.
 const PARALLEL: usize = 8;
 
@@ -220,11 +223,10 @@ impl Router {
         };
         let failed = self.failed();
         let mut other = None;
-        for node in topology
-            .nodes()
-            .iter()
-            .filter(|node| !failed.contains(node))
-        {
+        // A node that keeps another thread waiting may hang.
+        let (mut nodes, slow) = (topology.nodes().to_vec(), self.primaries.slow(SLOW_CALL));
+        nodes.sort_by_key(|node| slow.contains(node));
+        for node in nodes.iter().filter(|node| !failed.contains(node)) {
             match self.ask(node) {
                 Ok(found) if found.is_of_network(&topology) => {
                     self.adopt(found);
