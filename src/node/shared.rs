@@ -65,6 +65,8 @@ pub(super) struct State {
     pub clock: Clock,
     /// Clocks are to be compared soon.
     pub doubts_time: bool,
+    /// Members that tell no time, with their generations. They log each call for it as an error.
+    pub timeless: BTreeMap<Location, i64>,
     /// A few senders of records that were too far ahead of this node's time.
     pub rejected: BTreeSet<Location>,
     /// The network's time when this process last continued after a hang.
@@ -165,6 +167,7 @@ impl Shared {
                 membership,
                 clock,
                 doubts_time: false,
+                timeless: BTreeMap::new(),
                 rejected: BTreeSet::new(),
                 hung_at: 0,
                 cut_off_at: 0,

@@ -198,10 +198,28 @@ impl Node {
 
     /// Asks `peer`. None if it tells no time, or belongs to another network.
     fn clock_of(&self, peer: &Location) -> Result<Option<Clock>, Error> {
+        let generation = self.read(|membership| {
+            membership
+                .live()
+                .find(|(member, _)| *member == peer)
+                .map(|(_, generation)| generation)
+        });
+        if generation.is_some()
+            && self.shared.state.lock().timeless.get(peer) == generation.as_ref()
+        {
+            return Ok(None);
+        }
         let began = self.monotonic();
         let reply = match self.call(CALL_TIMEOUT, peer, |peer| peer.network_time()) {
             // Not only an unknown method: a handler in another language may lack what its stubs have.
-            Err(Error::Remote(..)) => return Ok(None),
+            Err(Error::Remote(..)) => {
+                let (ring, mut state) = (self.ring(), self.shared.state.lock());
+                state.timeless.retain(|member, _| ring.contains(member));
+                state
+                    .timeless
+                    .extend(generation.map(|generation| (peer.clone(), generation)));
+                return Ok(None);
+            }
             reply => reply?,
         };
         let clock = self.clock().of_peer(&reply, began..=self.monotonic());
