@@ -375,6 +375,7 @@ impl Store {
                 }
                 Some(Some(ReplicaResult::Newer(newer, finished))) => {
                     if let Some(entry) = finished {
+                        self.note_loss(writes.key(), &entry);
                         self.keep(writes.key(), entry);
                     }
                     writes.on_newer(&owner, newer, now);

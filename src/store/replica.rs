@@ -74,6 +74,9 @@ impl Store {
         self.check_pending(key, version)?;
         if !write.must_keep {
             self.check_copy(key, &write.entry).map_err(rejected)?;
+        } else if !write.outcome.is_undone {
+            // The last writes of a side are replayed when a split ends.
+            self.note_loss(key, &write.entry);
         }
         let stored = write.id.map(|id| (id, write.outcome));
         let is_durable = self.disk.is_durable();

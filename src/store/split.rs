@@ -51,12 +51,15 @@ impl Store {
         let routing = self.routing();
         self.note_members(&routing);
         if self.node.silent_count() > 0 && !routing.stops_on_split() {
+            let members = || self.node.members().iter().map(Into::into).collect();
+            self.losses.note_members(members);
             self.losses.begin(self.node.time());
         } else if routing.is_settled() {
             let was_split = self.losses.began_before(self.node.cut_off_at());
-            let lost = self
-                .losses
-                .end(|point, writer| was_split && routing.counts_loss(point, writer));
+            let lost = self.losses.end(|point, writer| {
+                was_split
+                    && routing.counts_loss(point, self.losses.writer_in(routing.current(), writer))
+            });
             if lost > 0 {
                 let lost = counted(lost, "key");
                 warn!(

@@ -12,13 +12,14 @@
 //! down. So a node counts only if it has missed others and was itself declared down while it ran.
 //!
 //! The count is a lower bound: a key is missed if its nodes restart before all is settled, or if the
-//! winning value comes to them as a write: a client's, or one that was unfinished when the split
-//! ended.
+//! winning value comes to them as a client's write.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
+use super::placement::{NodeId, Placement};
 use super::versions::{writer_of, written_at};
+use crate::location::Location;
 use crate::sys::Mutex;
 
 /// The time in which a member is declared down, in milliseconds.
@@ -34,6 +35,8 @@ pub struct SplitLosses {
     since: AtomicI64,
     /// The points of the keys that lost a value in this split, with the writer of that value.
     writers: Mutex<BTreeMap<u32, u16>>,
+    /// The members when the split began, by their numbers as writers. Held briefly.
+    members: Mutex<BTreeMap<u16, Location>>,
     /// The keys that were counted in all splits.
     total: AtomicU64,
 }
@@ -44,6 +47,23 @@ impl SplitLosses {
         let since = now - DETECTION_MS;
         // Until the network has settled, it is the same split.
         let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
+    }
+
+    /// Remembers the members, unless the split has begun already.
+    pub(super) fn note_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
+        if self.since.load(Relaxed) == 0 {
+            let named = |node: NodeId| (writer_of(node.writer_id().into()), node.location);
+            let members = members().into_iter().map(named).collect();
+            *self.members.lock() = members;
+        }
+    }
+
+    /// The number that a writer of the split has in this placement: it returns with a new generation.
+    pub(super) fn writer_in(&self, placement: &Placement, writer: u16) -> u16 {
+        let members = self.members.lock();
+        let is_it = |node: &&NodeId| members.get(&writer) == Some(&node.location);
+        let node = placement.members().find(is_it);
+        node.map_or(writer, |node| writer_of(node.writer_id().into()))
     }
 
     /// Had the split begun at that time?

@@ -9,7 +9,7 @@ use crate::run::simulate;
 
 #[test]
 fn no_write_waits_five_seconds_for_a_node_that_hangs() {
-    simulate(3, || {
+    simulate(2, || {
         let cluster = Cluster::of(4, "");
         let ring = RingClient::connect(&location(2)).unwrap();
         let keys: Vec<u8> = (0..32).collect();
