@@ -25,11 +25,7 @@ pub(super) fn write(
     requests: &[WriteRequest],
     was_sent: &Cell<bool>,
 ) -> thrift::Result<Vec<WriteReply>> {
-    let node = NodeId::new(location.clone(), ANY_GENERATION);
-    if clock.is_needed(&node, Instant::now()) {
-        let told = client.write_as_primary(Vec::new(), ANY_GENERATION)?.clock;
-        clock.record(node.clone(), told.unwrap_or(0), Instant::now());
-    }
+    let node = ask_clock((client, clock), location)?;
     let (now, was_sent) = (Instant::now(), was_sent.replace(true));
     // What is known now is not too old. Otherwise the write would come too late.
     let time = |time| clock.time(&node, time, now).unwrap_or(0);
@@ -39,4 +35,17 @@ pub(super) fn write(
     };
     let results = client.write_many(requests.iter().map(write).collect())?;
     Ok(results.into_iter().map(WriteReply::from).collect())
+}
+
+/// Asks the node for its clock, unless that is known. Returns by which name `clock` has it.
+pub(super) fn ask_clock(
+    (client, clock): (&mut Client, &PrimaryClocks),
+    location: &Location,
+) -> thrift::Result<NodeId> {
+    let node = NodeId::new(location.clone(), ANY_GENERATION);
+    if clock.is_needed(&node, Instant::now()) {
+        let told = client.write_as_primary(Vec::new(), ANY_GENERATION)?.clock;
+        clock.record(node.clone(), told.unwrap_or(0), Instant::now());
+    }
+    Ok(node)
 }

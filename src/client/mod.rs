@@ -219,6 +219,10 @@ impl StoreClient {
         request: &WriteRequest,
         is_retry: &Cell<bool>,
     ) -> Result<WriteOutcome, Error> {
+        // By itself, because the pool repeats a call only if its connection has worked before.
+        self.pool.call(location, |(client, clock)| {
+            by_node::ask_clock((client, clock), location)
+        })?;
         let was_tried = Cell::new(false);
         let written = self.pool.call(location, |(client, clock)| {
             was_tried.set(is_retry.get());
