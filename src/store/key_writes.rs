@@ -378,6 +378,11 @@ impl KeyWrites {
 
     /// From now on what the key had before is restored.
     fn restore(&mut self, reason: Refusal) {
+        debug_assert_eq!(
+            self.stage,
+            Stage::Writing,
+            "only own writes are undone, and once"
+        );
         let newest = self.version();
         let before = self.before.take().unwrap_or_default();
         let entry = Entry {

@@ -57,7 +57,9 @@ impl WriteSequence {
     /// The version of a write of this process at this time when `newest` is the newest known
     /// version of the key. No other write of the key has it.
     pub fn next_version(&self, unix_millis: i64, newest: i64) -> i64 {
-        next_version(unix_millis, newest, self.writer)
+        let version = next_version(unix_millis, newest, self.writer);
+        debug_assert!(version > newest, "a write is newer than what it replaces");
+        version
     }
 
     /// The number of a write that starts.
@@ -72,7 +74,8 @@ impl WriteSequence {
     /// The write of that number is finished.
     pub fn finish(&self, number: i64) {
         let mut numbers = self.numbers.lock();
-        numbers.unfinished.remove(&number);
+        let was_unfinished = numbers.unfinished.remove(&number);
+        debug_assert!(was_unfinished, "a write is finished once");
         if numbers.waiting > 0 {
             self.finished.notify_all();
         }

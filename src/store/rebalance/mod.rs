@@ -252,6 +252,18 @@ impl Rebalance {
         let drained = present.filter(|node| self.has_reached(node, Phase::Drained));
         self.routing.drained = drained.cloned().collect();
         self.routing.missing = self.missing();
+        debug_assert!(
+            self.phase < Phase::Switched || self.reads_by_current(),
+            "a node that has switched reads by the current placement"
+        );
+        debug_assert!(
+            self.phase < Phase::Settled || self.placements.len() == 1,
+            "a settled node has one placement"
+        );
+        debug_assert!(
+            self.read.as_ref().is_none_or(|read| self.knows(read.id())),
+            "writes go to the placement that reads use"
+        );
     }
 
     /// A snapshot of the part of the state that requests use.
