@@ -25,6 +25,7 @@
 //! | look up a limit | [`limits`] |
 //! | compare and measure its speed | [`performance`] |
 //! | run the tests | [`testing`] |
+//! | run whole nodes under a seed | [`simulator`] |
 //! | work with nodes of the program of 2009 | [`original`] |
 //! | know how it is built | [`design`] |
 
@@ -43,5 +44,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
     consistency failures clocks splits zones limits performance testing original design
-    python work
+    python work simulator
 }

@@ -158,3 +158,18 @@ fn what_one_side_of_a_split_has_written_or_deleted_stays_however_often_it_comes(
         scene.finish();
     });
 }
+
+#[test]
+fn what_is_written_far_from_its_owner_in_a_split_comes_to_it_afterwards() {
+    simulate(4, || {
+        let (scene, [owner, second, _, far]) = Scene::of("--replicas 2");
+        scene.split(&[far], Rejects);
+        sleep(ms(8_000));
+        assert!(scene.put(far));
+        scene.heal();
+        sleep(ms(8_000));
+        scene.settle();
+        scene.kill(any(&[owner, second]));
+        scene.finish();
+    });
+}

@@ -61,7 +61,12 @@ fn the_judge_finds_the_old_values_of_a_split_in_which_both_sides_go_on() {
         cluster.heal();
         workload.finish(&cluster);
     });
-    assert!(runs[0].is_broken, "{}", runs[0].story);
+    let says = |part| runs[0].last_line().contains(part);
+    assert!(
+        says("not linearizable") || says("two deletions"),
+        "{}",
+        runs[0].story
+    );
 }
 
 #[test]
