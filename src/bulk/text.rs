@@ -111,14 +111,17 @@ fn read_head(input: &mut Box<dyn Read + '_>) -> io::Result<Vec<u8>> {
 }
 
 /// The UTF-16 in which a quarter of the characters are ASCII, with most tabs and newlines among them.
+/// Without a tab or a line end it takes three quarters: names that end with zero bytes can have half.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let breaks = |bytes: &[u8]| bytes.iter().filter(|byte| b"\t\n".contains(byte)).count();
+    let has_break = head.iter().any(|byte| b"\t\n\r".contains(byte));
+    let least = head.len() * if has_break { 1 } else { 3 } / 8;
     let fits = |low: usize| {
         let ascii = head
             .chunks_exact(2)
             .filter(|unit| unit[1 - low] == 0 && unit[low] != 0);
         let ascii: Vec<u8> = ascii.map(|unit| unit[low]).collect();
-        ascii.len() > (head.len() / 8).max(1) && breaks(&ascii) * 3 >= breaks(head) * 2
+        ascii.len() > least.max(1) && breaks(&ascii) * 3 >= breaks(head) * 2
     };
     fits(0).then_some(UTF_16LE).or(fits(1).then_some(UTF_16BE))
 }
