@@ -49,7 +49,10 @@ class CallFailed(Exception):
         if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError):
             return CallFailed(f"no trust between {node} and this program: {cause}", True)
         if isinstance(cause, TProtocolException):
-            hint = "if it has TLS, give tls=Tls(cert, key, ca) or set THRIFTY_TLS_CERT, _KEY and _CA"
+            hint = (
+                "check that this is the node's --port, not its --http port or another program's; "
+                "if it has TLS, give tls=Tls(cert, key, ca) or set THRIFTY_TLS_CERT, _KEY and _CA"
+            )
             return CallFailed(f"{node} does not answer in Thrift: {hint}", True)
         if is_unknown_method(cause):
             return CallFailed(f"{node} is a node of another kind: {cause}", True)

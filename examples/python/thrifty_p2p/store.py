@@ -124,14 +124,15 @@ class Store(Network, Generic[V]):
     def get(self, key: Key, default: object = None) -> object:
         """The value of a key, or `default`."""
         value = self._router.read([_key(key)])[0].value
-        return default if value is None else self._returned(value)
+        return default if value is None else self._value_of(key, value)
 
     def read(self, key: Key) -> Entry[V]:
         """The value of a key with its version, on which a write can depend."""
         found = self._router.read([_key(key)])[0]
         if found.value is None:
             return Entry(None, 0, None)
-        return Entry(self._returned(found.value), found.version, found.expires_at and found.expires_at / 1000)
+        expires_at = found.expires_at and found.expires_at / 1000
+        return Entry(self._value_of(key, found.value), found.version, expires_at)
 
     def put(
         self, key: Key, value: Value, *, ttl: float | timedelta | None = None, if_version: int | None = None
@@ -146,9 +147,10 @@ class Store(Network, Generic[V]):
 
     def get_many(self, keys: Iterable[Key]) -> list[V | None]:
         """The values of several keys, in their order, by few calls."""
-        batches = _batches(map(_key, several(keys)), len)
+        keys = several(keys)
+        batches = _batches(map(_key, keys), len)
         values = (found.value for batch in batches for found in self._router.read(batch))
-        return [None if value is None else self._returned(value) for value in values]
+        return [None if value is None else self._value_of(key, value) for key, value in zip(keys, values)]
 
     def put_many(
         self, pairs: Mapping[K, Value] | Iterable[tuple[K, Value]], *, ttl: float | timedelta | None = None
@@ -166,16 +168,13 @@ class Store(Network, Generic[V]):
     def keys(self, prefix: Key = b"") -> Iterator[V]:
         """Yields the keys with that prefix, in the order of their bytes. A key that has a value all the
         while comes exactly once."""
-        cursor: bytes | None = b""
-        while cursor is not None:
-            page = self.page(prefix, cursor)
-            yield from (listed.key for listed in page.keys)
-            cursor = page.cursor
+        return self._keys(_checked(prefix, "prefix", MAX_KEY))
 
     def items(self, prefix: Key = b"") -> Iterator[tuple[V, V]]:
         """Yields the `keys` with their values."""
-        for keys in _batches(self.keys(prefix), len, ITEMS):
-            yield from ((key, value) for key, value in zip(keys, self.get_many(keys)) if value is not None)
+        batches = _batches(self.keys(prefix), len, ITEMS)
+        pairs = (pair for keys in batches for pair in zip(keys, self.get_many(keys)))
+        return ((key, value) for key, value in pairs if value is not None)
 
     def count(self, prefix: Key = b"") -> int:
         """The number of `keys`."""
@@ -197,6 +196,20 @@ class Store(Network, Generic[V]):
     def status(self) -> Status:
         """Asks all nodes whether every key has all its copies."""
         return status.ask(self._peers, self.members())
+
+    def _keys(self, prefix: bytes) -> Iterator[V]:
+        cursor: bytes | None = b""
+        while cursor is not None:
+            page = self.page(prefix, cursor)
+            yield from (listed.key for listed in page.keys)
+            cursor = page.cursor
+
+    def _value_of(self, key: Key, data: bytes) -> V:
+        try:
+            return self._returned(data)
+        except UnicodeDecodeError as e:
+            e.reason += f" in the value of the key {key!r:.200}; read it without text=True"
+            raise
 
     def _returned(self, data: bytes, errors: str = "strict") -> V:
         returned: object = data.decode("utf-8", errors) if self._is_text else data

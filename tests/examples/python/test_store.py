@@ -34,6 +34,10 @@ class StoreTest(Case):
         store[Path(os.fsdecode(b"\xff"))] = "é"
         self.assertEqual(list(store.items()), [(b"", b""), (b"\xff", b"\xc3\xa9")])
         self.assertEqual([text[key] for key in text], ["", "é"])
+        store["photo"] = b"\xff"
+        self.assertRaisesRegex(UnicodeDecodeError, "key 'photo'", text.get, "photo")
+        self.assertRaisesRegex(UnicodeDecodeError, "key 'photo'", text.read, "photo")
+        self.assertRaisesRegex(UnicodeDecodeError, "key 'photo'", text.get_many, ["", "photo"])
         self.assertIn("", store)
         del store[""]
         self.assertEqual((store.get(""), store.get("", 7), "" in store), (None, 7, False))
@@ -73,6 +77,8 @@ class StoreTest(Case):
         store: Any = Store(self.node("--bootstrap", "--max-value", "10"))
         self.assertRaisesRegex(TypeError, "a key is str or bytes, not int: 7", store.get, 7)
         self.assertRaisesRegex(TypeError, "a value is str or bytes, not NoneType", store.put, "a", None)
+        for listing in store.keys, store.items:
+            self.assertRaisesRegex(TypeError, "a prefix is str or bytes", listing, 1)
         self.assertRaisesRegex(TypeError, "not one key", store.delete_many, "abc")
         self.assertRaisesRegex(TypeError, "ttl", store.put, "a", "", ttl="10m")
         self.assertRaisesRegex(TypeError, "if_version", store.put, "a", "", if_version="1")
@@ -107,7 +113,7 @@ class StoreTest(Case):
         store = Store(node, tls=Tls(*files("client")))
         store["b"] = "banana"
         self.assertEqual(pickle.loads(pickle.dumps(store))["b"], b"banana")
-        self.assertRaisesRegex(Unavailable, "if it has TLS", Store, node)
+        self.assertRaisesRegex(Unavailable, "--http port.*if it has TLS", Store, node)
         self.assertRaisesRegex(
             Unavailable, "without TLS", Store, self.node("--bootstrap"), tls=Tls(cert, key, ca)
         )
