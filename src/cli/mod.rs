@@ -238,6 +238,7 @@ pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
     }
     let unseen = match key {
         [] => "that is empty",
+        b"-" => " (to read keys from stdin, give --keys-from -)",
         [b' ', ..] | [.., b' '] => " (the spaces around it are part of the key)",
         _ => "",
     };

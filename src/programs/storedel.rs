@@ -27,11 +27,16 @@ const BATCH: usize = 1_000;
 /// The most missing keys that are named.
 const MAX_NAMED: usize = 20;
 
+const USAGE: &str = "storedel [OPTIONS] <KEY>...
+       storedel [OPTIONS] --keys-from <FILE>  (--keys-from - reads stdin)
+       storedel [OPTIONS] --prefix <PREFIX>";
+
 /// Deletes each KEY; returns when all their copies are deleted
 ///
 /// If a key is missing, deletes the others, and exits with 1.
 #[derive(Parser)]
 #[command(name = "storedel", version, disable_help_flag = true, after_help = cli::DELETE_STATUSES)]
+#[command(override_usage = USAGE)]
 struct Options {
     /// Delete only if the key has this version, which `storeget --json` prints
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["keys_from", "prefix"])]

@@ -10,7 +10,7 @@ use crate::bulk::progress::Progress;
 use crate::cli::{self, ClientOptions};
 use crate::error::Error;
 use crate::store::table::STRIPES;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use log::warn;
 use nix::errno::Errno;
 
@@ -28,9 +28,9 @@ struct Options {
     /// no file can be created beside it: then it is written in place.
     file: Option<PathBuf>,
 
-    /// The format; `storeload` reads all, and any bytes survive
-    #[arg(long, value_enum, ignore_case = true, default_value = "tsv")]
-    format: DumpFormat,
+    /// The format; `storeload` reads all, and any bytes survive [default: tsv]
+    #[arg(long, value_enum, ignore_case = true)]
+    format: Option<DumpFormat>,
 
     /// Add a last line with the number of pairs, and a first one that announces it
     ///
@@ -47,16 +47,30 @@ pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let client = options.client.ring()?;
         let file = options.file.filter(|file| file.as_os_str() != "-");
+        let format = options
+            .format
+            .unwrap_or_else(|| default_format(file.as_deref()));
         let progress = Progress::of(Some(STRIPES as u64));
         let dump = |output: &mut dyn Write| {
-            progress
-                .shown_while(|| dump_as(options.format, options.end, &client, output, &progress))
+            progress.shown_while(|| dump_as(format, options.end, &client, output, &progress))
         };
         cli::until_closed(match file {
             None => dump(&mut BufWriter::new(cli::stdout()?)),
             Some(path) => replace(&path, dump),
         })
     })
+}
+
+/// TSV whatever the name of the file, with a warning if that suggests another format.
+fn default_format(file: Option<&Path>) -> DumpFormat {
+    if let Some(ending) = file.and_then(|file| file.extension()?.to_str())
+        && DumpFormat::from_str(ending, true).is_ok_and(|named| named != DumpFormat::Tsv)
+    {
+        warn!(
+            "writing TSV: the name of the file does not choose the format, --format {ending} does"
+        );
+    }
+    DumpFormat::Tsv
 }
 
 /// Writes a file beside `path` and renames it when it is complete and on the disk: a dump that

@@ -59,14 +59,18 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// Says how the file is read. Of a dump, only with `-v`.
-fn tell_format(pairs: &Pairs<'_>) {
-    let level = if pairs.is_like_dump() {
+/// The level at which the format and the count are logged: of a dump, only with `-v`.
+fn level_of(pairs: &Pairs<'_>) -> Level {
+    if pairs.is_like_dump() {
         Level::Info
     } else {
         Level::Warn
-    };
-    log!(level, "reading {}", pairs.description);
+    }
+}
+
+/// Says how the file is read.
+fn tell_format(pairs: &Pairs<'_>) {
+    log!(level_of(pairs), "reading {}", pairs.description);
     pairs.warnings.iter().for_each(|warning| warn!("{warning}"));
 }
 
@@ -107,17 +111,16 @@ fn report(writes: &mut Writes<'_>) -> Result<ExitCode, Error> {
 fn load(client: &RingClient, mut writes: Writes<'_>, progress: Arc<Progress>) -> ExitCode {
     let seen = progress.clone();
     let _interrupted = cli::say_if_interrupted(move || {
-        let (stored, line) = (counted(seen.keys(), "line"), seen.line());
+        let (stored, line) = (counted(seen.keys(), "pair"), seen.line());
         format!("stored {stored}: all up to line {line}, and perhaps some of the next")
     });
     let stored = progress.shown_while(|| store(client, &mut writes, &progress));
     writes.warn();
+    let count = counted(progress.keys(), "pair");
     let Err(Stopped { line, reason }) = stored else {
+        log!(level_of(&writes.pairs), "stored {count}");
         return ExitCode::SUCCESS;
     };
-    error!(
-        "line {line}: {reason}; stored {}",
-        counted(progress.keys(), "line")
-    );
+    error!("line {line}: {reason}; stored {count}");
     cli::status(&reason)
 }

@@ -70,6 +70,24 @@ fn options_choose_columns_and_decide_what_is_ambiguous() {
 }
 
 #[test]
+fn likely_mistakes_get_a_hint_and_an_import_is_counted() {
+    let shell = Shell::new();
+    shell.write("f", "id,name,city\n7,Ada,London\n");
+    shell.says(2, "storeload f", "--rest-as-json");
+    shell.says(0, "storeload f --columns id,name", "stored 1 pair\n");
+    for ending in ["csv", "json"] {
+        let (dump, hint) = shell.run(0, &format!("storedump d.{ending}; cat d.{ending}"));
+        assert_eq!(dump, "7\tAda\n");
+        assert!(hint.contains(&format!("--format {ending}")), "{hint}");
+    }
+    let quiet = "storedump --format tsv d.csv; storedump d.tsv; storeload d.tsv";
+    assert_eq!(shell.run(0, quiet).1, "");
+    shell.says(2, "storedel", "--keys-from -");
+    shell.says(1, "storedel -", "--keys-from -");
+    shell.says(2, r"printf 'a.txt\0b.txt\0' | locatekeys", "give --null");
+}
+
+#[test]
 fn a_file_with_bad_lines_stores_nothing_unless_they_are_skipped() {
     let shell = Shell::new();
     shell.write("f", "a\t1\n".repeat(3000) + &"bad\n".repeat(23) + "b\t2\n");

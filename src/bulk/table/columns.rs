@@ -1,6 +1,6 @@
 //! `Columns`: which columns of a table hold the key and the value.
 
-use super::header::{Top, name_at, named};
+use super::header::{CHOOSE_COLUMNS, Top, name_at, named};
 use super::rows::Row;
 use crate::bulk::format::ReadOptions;
 use crate::plural::counted;
@@ -64,9 +64,7 @@ impl Columns {
             _ if names == DUMP_HEADER => (0, Values::Dumped),
             (_, Some(key), Some(value)) => (key, Values::Column(value)),
             _ if names.len() > 2 => {
-                return Err(format!(
-                    "the table has {all}: choose two with --columns KEY,VALUE"
-                ));
+                return Err(format!("the table has {all}: {CHOOSE_COLUMNS}"));
             }
             (_, Some(1), _) | (_, _, Some(0)) => (1, Values::Column(0)),
             _ => (0, Values::Column(1)),

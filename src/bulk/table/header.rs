@@ -12,6 +12,10 @@ const COMMON_NAMES: &str = "address age amount category city code color comment 
     description email id key label name number phone price quantity score sku status text title type url \
     user username val value word";
 
+/// The advice for a table of more than two columns.
+pub(super) const CHOOSE_COLUMNS: &str =
+    "choose two with --columns KEY,VALUE, or keep all with --columns KEY --rest-as-json";
+
 /// The rows of a sample by their roles. Titles are in neither.
 pub(super) struct Top<'a> {
     pub header: Option<&'a Row>,
@@ -40,7 +44,7 @@ impl<'a> Top<'a> {
         if options.has_header.is_none() && origin != Origin::Dump {
             match doubt_of(data, origin) {
                 Some((doubt, true)) if data[0].filled() > 2 && options.columns.is_empty() => {
-                    return Err(doubt + "; and choose two of the columns with --columns KEY,VALUE");
+                    return Err(format!("{doubt}; and of the columns, {CHOOSE_COLUMNS}"));
                 }
                 Some((doubt, true)) => return Err(doubt),
                 Some((doubt, false)) => warnings.push(format!("{doubt}; it is read as a pair")),
