@@ -10,9 +10,7 @@ use thrifty_p2p::handler::{BaseHandler, LocatorHandler, serve, service_chain};
 use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
 
-use crate::common::load::{
-    check_large_values, finish, put_large_values, run_for_a_while, start_load,
-};
+use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, settle};
 use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run, run_with_input};
@@ -110,7 +108,11 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
         stores.settle();
     };
     ports.iter().for_each(|port| add(&mut stores, &old, port));
-    put_large_values(&stores);
+    // Written once, and enough that a node which returns compares digests.
+    let pairs = || (0..40).map(|number| ([number], vec![number; 2_000]));
+    for (key, value) in pairs() {
+        stores.clients()[0].put(&key, &value).unwrap();
+    }
     let load = start_load(&stores, 2);
     for folder in [today(), &old] {
         for port in &ports {
@@ -125,7 +127,9 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
     }
     run_for_a_while(&load);
     finish("an upgrade and back", load, &stores);
-    check_large_values(&stores);
+    for client in stores.clients() {
+        assert!(pairs().all(|(key, value)| client.get(&key).unwrap() == Some(value)));
+    }
 }
 
 #[test]
