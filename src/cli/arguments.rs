@@ -13,7 +13,7 @@ pub(super) fn parse(command: Command) -> ArgMatches {
     let arguments = join_peers(args_os(), command.get_positionals().next().is_some());
     // `NAME=` is how an environment file or a container leaves a variable unset.
     let mut command = command.mut_args(|option| match option.get_env() {
-        Some(name) if !is_set(name) => option.env(None),
+        Some(name) if var_os(name).is_some_and(|value| value.is_empty()) => option.env(None),
         _ => option,
     });
     let parsed = command.try_get_matches_from_mut(&arguments);
