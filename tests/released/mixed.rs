@@ -4,7 +4,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+use thrifty_p2p::diststore::Phase;
 use thrifty_p2p::endpoint::{BindOptions, Endpoint};
 use thrifty_p2p::handler::{BaseHandler, LocatorHandler, serve, service_chain};
 use thrifty_p2p::locator::LocatorSyncProcessor;
@@ -12,8 +14,11 @@ use thrifty_p2p::node::Node;
 
 use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
-use crate::common::stores::{Stores, settle};
+use crate::common::stores::{Stores, stats};
 use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run, run_with_input};
+
+/// A node that returns makes a call for each stripe and source, and yields to the load after each.
+const COPY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The folder of the released programs. None, with a word, if there is none.
 fn released() -> Option<PathBuf> {
@@ -100,11 +105,14 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
             None => options.push("--bootstrap"),
         }
         let node = start(folder.join("storeserver"), &options);
+        let at = node.location.clone();
+        let is_settled = || stats(&at).is_some_and(|stats| stats.phase == Some(Phase::SETTLED));
         if folder == old {
             // With a directory it refuses calls until it has heard the others.
-            settle(stores.nodes.iter().chain([&node]));
+            eventually("it has copied", COPY_TIMEOUT, is_settled);
         }
         stores.admit(node);
+        eventually("it has copied", COPY_TIMEOUT, is_settled);
         stores.settle();
     };
     ports.iter().for_each(|port| add(&mut stores, &old, port));
