@@ -13,6 +13,10 @@ use super::synod::{Ballot, Synod};
 use crate::location::Location;
 use crate::store::placement::NodeId;
 
+/// How long calls wait at a member that has lost its quorum, before they are refused at once. It refuses
+/// before the others go on, but not just because it was paused.
+const PATIENCE_MS: u64 = 500;
+
 /// One node's part in the consensus.
 #[derive(Debug)]
 pub struct Core {
@@ -33,6 +37,8 @@ pub struct Core {
     /// When it was last in contact with a quorum, and when last with none.
     reached_at: u64,
     cut_off_at: u64,
+    /// From when on it refuses calls, while it is in contact with no quorum.
+    refuses_at: Option<u64>,
     /// Since when a decision has been due, with no later ballot than this one.
     due: Option<(Ballot, u64)>,
     has_said_goodbye: bool,
@@ -64,6 +70,7 @@ impl Core {
             served: BTreeSet::new(),
             reached_at: now,
             cut_off_at: now,
+            refuses_at: None,
             due: None,
             has_said_goodbye: false,
         }
@@ -199,7 +206,9 @@ impl Core {
 
     /// What the store acts on. None while it follows gossip.
     pub fn standing(&self, now: u64) -> Option<Standing> {
-        let has_stopped = now >= self.lease_until.max(self.reached_at + CONTACT_MS);
+        let has_stopped = self
+            .refuses_at
+            .is_some_and(|at| now >= at.max(self.lease_until));
         let seats = self.configuration.seats.iter();
         let awaited = seats.filter(|seat| has_stopped && !self.reaches(now, seat, CONTACT_MS));
         (!self.configuration.is_dormant()).then(|| Standing {
@@ -247,8 +256,17 @@ impl Core {
             .configuration
             .is_quorum(self.me.voter, &reached, &self.fates)
         {
-            true => self.reached_at = now,
-            false => self.cut_off_at = now,
+            true => (self.reached_at, self.refuses_at) = (now, None),
+            false => {
+                self.cut_off_at = now;
+                // A node that joins needs time to make contact.
+                let patience = if self.lease_until == 0 {
+                    CONTACT_MS
+                } else {
+                    PATIENCE_MS
+                };
+                self.refuses_at.get_or_insert(now + patience);
+            }
         }
     }
 

@@ -61,6 +61,11 @@ fn the_larger_side_goes_on_within_five_seconds_and_never_loses_its_lease() {
         world.latest().seats.len() == 3
     }));
     assert_eq!(world.latest().absent.len(), 2);
+    assert_eq!(
+        world.standing(0).unwrap().awaited.len(),
+        3,
+        "it refuses by then"
+    );
 }
 
 #[test]
