@@ -110,7 +110,6 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod bulk;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod cli;

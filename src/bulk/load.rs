@@ -4,7 +4,6 @@
 //! client sends the pairs of a batch to all primaries at the same time.
 
 use std::io::BufRead;
-use std::thread;
 use std::time::Duration;
 
 use log::warn;
@@ -19,7 +18,7 @@ use crate::plural::counted;
 use crate::store::placement::Key;
 use crate::store::types::unix_millis;
 use crate::store::versions::Value;
-use crate::sys::Instant;
+use crate::sys::{Instant, thread};
 
 /// The most lines in one batch, and their bytes: several messages.
 const BATCH_LINES: usize = 50_000;

@@ -1,7 +1,7 @@
 //! Messages as the original's stubs write them.
 
-use std::io::Write;
-use std::net::TcpStream;
+use std::io::{self, Write};
+use std::time::Duration;
 
 use thrift::protocol::{
     TBinaryOutputProtocol, TFieldIdentifier, TListIdentifier, TMessageIdentifier, TMessageType,
@@ -10,6 +10,19 @@ use thrift::protocol::{
 use thrift::{ApplicationError, ApplicationErrorKind};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator;
+use thrifty_p2p::sys::simulated::net::TcpStream;
+
+/// The original has no timeout of its own. Linux gives up after so long.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
+
+/// Opens a connection to the first address of a node that accepts one.
+pub fn connect(peer: &Location) -> io::Result<TcpStream> {
+    let mut result = Err(io::ErrorKind::NotFound.into());
+    for address in peer.resolve()? {
+        result = result.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+    }
+    result
+}
 
 /// Replies to a method that the original does not have.
 pub fn send_unknown_method(
@@ -51,6 +64,6 @@ pub fn send_oneway(
         }
     }
     output.write_field_stop()?;
-    let mut stream = TcpStream::connect(peer.name())?;
+    let mut stream = &connect(peer)?;
     Ok(stream.write_all(&message)?)
 }

@@ -26,6 +26,7 @@ pub mod firewall;
 pub mod hosts;
 pub mod http;
 pub mod legacy;
+mod legacy_handler;
 mod legacy_messages;
 #[cfg(target_os = "linux")]
 mod links;

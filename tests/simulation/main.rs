@@ -5,6 +5,7 @@
 //! | `kernel` | threads, virtual time, clocks and a network, behind `thrifty_p2p::sys` |
 //! | `disk` | a disk that loses what was not synced |
 //! | `cluster` | hosts that run `storeserver`, and their faults |
+//! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
 //! | `scene` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
@@ -18,6 +19,10 @@ mod cluster;
 mod disk;
 mod judge;
 mod kernel;
+#[path = "../common/legacy_handler.rs"]
+mod legacy_handler;
+#[path = "../common/legacy_messages.rs"]
+mod legacy_messages;
 #[path = "../../examples/consistency/linearizable.rs"]
 mod linearizable;
 mod run;

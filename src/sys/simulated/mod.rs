@@ -4,5 +4,5 @@
 pub mod kernel;
 pub(crate) mod locks;
 pub(crate) mod mpsc;
-pub(crate) mod net;
+pub mod net;
 pub mod thread;

@@ -1,4 +1,6 @@
-//! `TcpStream` and `TcpListener`, and the functions of [`sys::net`](crate::sys::net) for them.
+//! `TcpStream` and `TcpListener`, and the functions of `sys::net` for them.
+
+#![allow(missing_docs)] // As in `std::net` and `sys::net`.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{self, Shutdown, SocketAddr};

@@ -3,10 +3,14 @@
 mod clocks;
 mod copies;
 mod disks;
+mod files;
 mod full_disks;
 mod moves;
+mod original;
 mod random;
 mod retries;
+mod serving;
 mod simulator;
 mod splits;
+mod unfinished;
 mod waits;

@@ -1,0 +1,89 @@
+//! Dumps and loads.
+
+use thrifty_p2p::bulk::progress::Progress;
+use thrifty_p2p::bulk::{dump, load};
+use thrifty_p2p::client::ring::RingClient;
+
+use crate::cluster::{Cluster, location};
+use crate::kernel::Link::DelaysCalls;
+use crate::kernel::{self, ms, now, sleep};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::CLIENT;
+
+/// Sorted lines in which all keys have this value.
+fn lines(value: &str) -> String {
+    (10..70).map(|key| format!("{key}\t{value}\n")).collect()
+}
+
+fn load(ring: &RingClient, lines: &str) {
+    load::load(ring, lines.as_bytes(), &Progress::of(None)).unwrap();
+}
+
+/// The sorted lines of a dump.
+fn dump(ring: &RingClient) -> String {
+    let mut bytes = Vec::new();
+    dump::dump(ring, &mut bytes, &Progress::of(None)).unwrap();
+    let mut lines: Vec<_> = str::from_utf8(&bytes)
+        .unwrap()
+        .split_inclusive('\n')
+        .collect();
+    lines.sort_unstable();
+    lines.concat()
+}
+
+#[test]
+fn a_dump_has_each_key_once_while_keys_move() {
+    simulate_seeds(2, |seed| {
+        let (mut cluster, hosts) = (Cluster::of(3, "--replicas 1"), [1, 2, 3, 4]);
+        let ring = RingClient::connect(&location(1)).unwrap();
+        load(&ring, &lines("value"));
+        cluster.spoil(&hosts, &hosts, DelaysCalls("pull", ms(300)));
+        // One node is scanned before keys move, the others later.
+        cluster.spoil(
+            &[kernel::host()],
+            &[2, 3],
+            DelaysCalls("scan", kernel::up_to(600)),
+        );
+        match seed % 2 {
+            0 => cluster.start(4),
+            _ => cluster.interrupt(3),
+        }
+        for _ in 0..3 {
+            assert_eq!(dump(&ring), lines("value"));
+        }
+    });
+}
+
+#[test]
+fn a_load_goes_on_when_the_store_is_slower_than_a_call_may_be_and_the_last_line_wins() {
+    simulate(2, || {
+        let cluster = Cluster::of(2, "");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        let (began, slow) = (now(), ms(18_000));
+        cluster.spoil(&[1, 2], &[1, 2], DelaysCalls("replicate", ms(10_000)));
+        kernel::start(CLIENT, move || {
+            sleep(slow);
+            kernel::heal_links();
+        });
+        load(&ring, &(lines("first") + &lines("last")));
+        assert!(now() - began > slow);
+        // The last of the late copies arrive.
+        sleep(ms(10_000));
+        assert_eq!(dump(&ring), lines("last"));
+    });
+}
+
+#[test]
+fn a_value_of_a_dump_that_has_expired_since_does_not_delete_a_newer_one() {
+    simulate(1, || {
+        Cluster::of(1, "");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        ring.put_expiring(b"key", b"old", ms(2_000)).unwrap();
+        let old = dump(&ring);
+        assert!(old.starts_with("key\told\t"), "{old}");
+        ring.put(b"key", b"new").unwrap();
+        sleep(ms(3_000));
+        load(&ring, &old);
+        assert_eq!(dump(&ring), "key\tnew\n");
+    });
+}

@@ -1,0 +1,106 @@
+//! Calls that must be served although their node joins, leaves, or waits for another call.
+
+use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::rpc::dialer::Dialer;
+
+use crate::cluster::{client, location};
+use crate::judge::Judge;
+use crate::kernel::Link::{Delays, DelaysCalls, Rejects};
+use crate::kernel::{ms, now, sleep, up_to};
+use crate::run::simulate;
+use crate::scene::{Scene, next_call, owners};
+use crate::story::has_logged;
+
+#[test]
+fn a_client_whose_first_node_is_joining_keeps_to_the_whole_network() {
+    simulate(2, || {
+        let (mut scene, hosts @ [joins, next, last]) = Scene::of("");
+        let old = RingClient::connect(&location(joins)).unwrap();
+        let value = old.get(scene.key.as_bytes()).unwrap();
+        // The client's list of nodes becomes old.
+        sleep(ms(1_500));
+        scene.kill(joins);
+        scene.spoil(&[joins], &hosts, Delays(ms(100)));
+        scene.start(joins);
+        sleep(ms(50));
+        let check = move |ring: &RingClient, key: &str| {
+            let knows = |host| ring.nodes().contains(&location(host));
+            assert!(knows(next) && knows(last));
+            assert_eq!(ring.get(key.as_bytes()).unwrap(), value);
+            assert!(knows(next) && knows(last));
+        };
+        let check_new = check.clone();
+        scene.begin(&[joins], move |_, _, key| {
+            check_new(&RingClient::connect(&location(joins)).unwrap(), key)
+        });
+        check(&old, &scene.key);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_hangs_holds_up_no_later_ones_of_other_keys() {
+    simulate(2, || {
+        let (scene, [primary, slow, other]) = Scene::of("--replicas 2");
+        let keys = (0..).map(|number| format!("quick{number}"));
+        let mut keys = keys.filter(|key| owners(key) == [primary, other, slow]);
+        scene.spoil(&[primary], &[slow], DelaysCalls("replicate", ms(60_000)));
+        // It comes during a quick call, so that a sender makes its call.
+        scene.spoil(
+            &[other],
+            &[primary],
+            DelaysCalls("write_as_primary", ms(10)),
+        );
+        let quick = keys.next().unwrap();
+        scene.begin(&[other], move |judge, client, _| judge.put(client, &quick));
+        next_call("write_as_primary");
+        scene.begin(&[other], Judge::put);
+        // What comes in the first 20 ms of a call waits for its end, or for the next write.
+        sleep(ms(200));
+        // All are forwarded by one node to one primary.
+        parallel_map(&keys.take(3).collect::<Vec<_>>(), 3, |key| {
+            let client = client(other);
+            for _ in 0..3 {
+                sleep(up_to(3));
+                let began = now();
+                scene.judge.put(&client, key).unwrap();
+                assert!(now() - began < ms(500), "took {:?}", now() - began);
+            }
+        });
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_refuses_no_call_in_its_last_moments() {
+    simulate(2, || {
+        let (scene, hosts @ [leaves, _, _]) = Scene::of("");
+        // Calls are in progress at nearly every moment.
+        scene.spoil(&hosts, &hosts, DelaysCalls("replicate", ms(50)));
+        for key in ["a", "b", "c"] {
+            scene.begin(&[leaves], move |_, _, _| {
+                // Our clients would hide a refusal by another attempt.
+                let write = |node: &mut StoreSyncClient<_, _>| node.write(key.into(), key.into());
+                let call =
+                    || Dialer::default().call(StoreSyncClient::new, &location(leaves), write);
+                call().unwrap();
+                let error = std::iter::repeat_with(call).find_map(Result::err).unwrap();
+                assert!(!error.is_refused(), "{error}");
+            });
+        }
+        sleep(ms(300));
+        scene.interrupt(leaves);
+        while !has_logged(leaves, "handoff complete") {
+            assert!(now() < ms(30_000), "the handoff does not end");
+            sleep(ms(2));
+        }
+        // What it has forwarded needs another attempt.
+        scene.split(&[leaves], Rejects);
+        sleep(ms(100));
+        scene.heal();
+        assert_eq!(scene.wait_for_end(leaves), &Ok(()));
+        scene.finish();
+    });
+}

@@ -1,0 +1,130 @@
+//! Writes that only some disks have when their nodes end.
+
+use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient, Write, WriteId, WriteResult};
+use thrifty_p2p::rpc::dialer::Dialer;
+
+use crate::cluster::{location, stats};
+use crate::disk::Health;
+use crate::judge::{Judge, bytes_of};
+use crate::kernel::Link::{DelaysCalls, Drops};
+use crate::kernel::{self, Host, Link, eventually, ms, now, sleep};
+use crate::linearizable::Kind;
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{CLIENT, Scene, next_call};
+
+const NO_COPIES: Link = DelaysCalls("replicate", ms(1_000_000));
+
+/// Makes one attempt of writes, in one batch.
+fn are_acknowledged(host: Host, writes: &[Write]) -> bool {
+    let write = |node: &mut StoreSyncClient<_, _>| node.write_many(writes.to_vec());
+    let results = Dialer::default().call(StoreSyncClient::new, &location(host), write);
+    log::info!("has written at .{host}: {results:?}");
+    let is_made = |result: &WriteResult| result.refused.is_none() && result.version > Some(0);
+    results.is_ok_and(|results| results.iter().all(is_made))
+}
+
+#[test]
+fn the_writes_of_a_side_that_a_restore_has_not_waited_for_return_with_it() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, mut hosts) = Scene::of::<3>("--data");
+        hosts.rotate_left(seed as usize % 3);
+        let [late, first, second] = hosts;
+        sleep(ms(3_000));
+        scene.cut_power(first);
+        scene.cut_power(second);
+        scene.settle();
+        assert!(scene.put(late));
+        scene.write_neighbor(late);
+        scene.cut_power(late);
+        scene.start(first);
+        scene.start(second);
+        scene.settle();
+        scene.start(late);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_only_the_disk_of_its_primary_had_is_not_acknowledged_to_a_retry_and_then_removed() {
+    simulate(2, || {
+        let (mut scene, [primary, next, last]) = Scene::of("--data");
+        scene.spoil(&[primary], &[next, last], NO_COPIES);
+        // A client makes one attempt for each node that it is given.
+        let writer = scene.begin(&[primary, primary], Judge::put);
+        next_call("replicate");
+        sleep(ms(200));
+        kernel::stop(writer);
+        scene.kill(primary);
+        // The retry comes while the node still has what it has read from its disk.
+        scene.spoil(&[primary], &[next, last], DelaysCalls("pull", ms(900)));
+        scene.start(primary);
+        assert!(eventually(ms(5_000), || stats(primary).is_some()));
+        kernel::resume(writer);
+        sleep(ms(2_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
+    simulate_seeds(2, |seed| {
+        let (scene, [dies, next, full]) = Scene::of("--data");
+        scene.set_disk(full, Health::Full);
+        sleep(ms(2_000));
+        let (began, values) = (now(), [(); 2].map(|()| scene.judge.new_value()));
+        let writes = values.map(|value| Write {
+            key: Some(scene.key.clone().into()),
+            value: Some(bytes_of(value)),
+            id: Some(WriteId::new(7, value as i64, None)),
+            is_retry: None,
+            deadline: None,
+            started: None,
+            if_version: None,
+            ttl: None,
+        });
+        let retry = Write {
+            is_retry: Some(true),
+            ..writes[0].clone()
+        };
+        // The refusal comes when the next owner has both.
+        scene.spoil(&[dies], &[full], DelaysCalls("replicate", ms(400)));
+        kernel::start(CLIENT, move || _ = are_acknowledged(dies, &writes));
+        next_call("replicate");
+        sleep(ms(200));
+        // One owner gets the undo.
+        scene.heal();
+        scene.spoil(&[dies], &[[next, full][seed as usize % 2]], NO_COPIES);
+        sleep(ms(500));
+        scene.kill(dies);
+        scene.settle();
+        let is_certain = are_acknowledged(next, &[retry]);
+        for (value, is_certain) in values.into_iter().zip([is_certain, false]) {
+            scene
+                .judge
+                .record(&scene.key, began, Kind::Write(value), is_certain);
+        }
+        scene.set_disk(full, Health::Good);
+        sleep(ms(2_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_conditional_write_that_is_repeated_after_a_power_cut_is_not_told_that_it_was_not_made() {
+    simulate(2, || {
+        let (mut scene, hosts @ [primary, other]) = Scene::of("--data");
+        scene.delete(primary);
+        let writer = scene.begin(&hosts, |judge, client, key| judge.swap(client, key, None));
+        next_call("write_many");
+        scene.spoil(&[primary], &[CLIENT], Drops);
+        sleep(ms(300));
+        kernel::stop(writer);
+        kernel::reset_connections(writer);
+        assert!(scene.read(other).flatten().is_some());
+        scene.black_out();
+        scene.heal();
+        assert!(scene.put(other));
+        kernel::resume(writer);
+        scene.finish();
+    });
+}
