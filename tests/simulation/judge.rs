@@ -3,7 +3,7 @@
 //!
 //! * The calls of each key are linearizable. So nothing acknowledged is lost, and no write runs twice.
 //! * A write that was refused without a doubt, or whose condition was not met, is never read.
-//! * A key that a listing lacks had no value at some moment of it.
+//! * What a listing or an unmet condition tells of a key was true at some moment of the call.
 //! * A value with a time to live goes once, and not early.
 //! * A version names one value.
 
@@ -36,8 +36,19 @@ struct Records {
 struct KeyRecords {
     operations: Vec<Operation>,
     values: BTreeMap<i64, u64>,
+    /// Calls that were told a version without its value, with their starts and ends.
+    sightings: Vec<(i64, Duration, Duration)>,
     /// Each call with its answer, for people.
     calls: String,
+}
+
+fn operation(start: Duration, end: Option<Duration>, kind: Kind) -> Operation {
+    // No virtual time passes between two calls, and times that touch would count as concurrent.
+    let (start, end) = (
+        start.as_nanos() as u64 + 1,
+        end.map(|end| end.as_nanos() as u64),
+    );
+    Operation { start, end, kind }
 }
 
 /// The bytes of a value.
@@ -79,18 +90,13 @@ impl Judge {
     /// Records an operation that has ended now, or without `is_certain` one that may take effect at any
     /// time from its start on.
     pub fn record(&self, key: &str, start: Duration, kind: Kind, is_certain: bool) {
-        // No virtual time passes between two calls, and times that touch would count as concurrent.
-        let (start, end) = (
-            start.as_nanos() as u64 + 1,
-            is_certain.then(|| now().as_nanos() as u64),
-        );
         let mut records = self.records();
         records
             .keys
             .entry(key.into())
             .or_default()
             .operations
-            .push(Operation { start, end, kind });
+            .push(operation(start, is_certain.then(now), kind));
     }
 
     /// Adds a call to the story.
@@ -142,6 +148,16 @@ impl Judge {
         }
     }
 
+    fn saw(&self, key: &str, start: Duration, version: i64) {
+        self.tell(key, start, "version", Ok(version));
+        self.records()
+            .keys
+            .entry(key.into())
+            .or_default()
+            .sightings
+            .push((version, start, now()));
+    }
+
     fn name(&self, key: &str, version: i64, value: u64) {
         let known = self
             .records()
@@ -188,7 +204,9 @@ impl Judge {
             Kind::Write(value),
         );
         self.wrote(key, start, kind, result.as_ref().map(|_| Some(kind)));
-        self.record(key, start + ttl.saturating_sub(skew), Kind::Delete, false);
+        if !result.as_ref().is_err_and(has_no_effect) {
+            self.record(key, start + ttl.saturating_sub(skew), Kind::Delete, false);
+        }
         result.map(drop)
     }
 
@@ -227,7 +245,11 @@ impl Judge {
                 Some(kind)
             }
             Conditional::Differs(0) => Some(Kind::Read(None)),
-            Conditional::Differs(_) => None,
+            Conditional::Differs(found) => {
+                assert_ne!(*found, version, "the condition on {key} was met");
+                self.saw(key, start, *found);
+                None
+            }
         };
         self.wrote(key, start, kind, result.as_ref().map(done));
         result
@@ -241,7 +263,9 @@ impl Judge {
             "a listing has each key once, in order"
         );
         for key in keys {
-            if !page.keys.iter().any(|listed| listed.key == key.as_bytes()) {
+            if let Some(listed) = page.keys.iter().find(|listed| listed.key == key.as_bytes()) {
+                self.saw(&key, start, listed.version);
+            } else {
                 self.tell(&key, start, "list", Ok("missing"));
                 self.record(&key, start, Kind::Read(None), true);
             }
@@ -252,7 +276,12 @@ impl Judge {
     /// Panics if a promise was broken. No call is in progress.
     pub fn check(&self) {
         for (key, records) in &self.records().keys {
-            match check(&records.operations, LIMIT) {
+            let mut operations = records.operations.clone();
+            for (version, start, end) in &records.sightings {
+                let read = |value: &u64| operation(*start, Some(*end), Kind::Read(Some(*value)));
+                operations.extend(records.values.get(version).map(read));
+            }
+            match check(&operations, LIMIT) {
                 Verdict::Linearizable => (),
                 Verdict::Undecided => panic!("the calls of {key} are too many to be checked"),
                 Verdict::Violation(found) => {
