@@ -35,18 +35,18 @@
 //!    its size and time, over TCP or TLS (`rpc/stream.rs`).
 //! 2. `store/fast_path.rs` recognizes a complete `fetch` in the buffer and decodes it. Any other
 //!    call goes to the generated code and `store/handler.rs`.
-//! 3. `store/read.rs` loads the current routing snapshot
+//! 3. `store/reading/read.rs` loads the current routing snapshot
 //!    (`store/rebalance/routing.rs`). It names the placement that reads use: the current one
 //!    at rest; during a rebalance the one before, where all keys still are.
 //! 4. `store/placement.rs` computes the key's point, the first four bytes of its md5, and its
 //!    owners: the first nodes past the point on the ring (`hash_ring.rs`), of distinct zones if they
 //!    have any. If this node were the first, its table (`store/table.rs`) would answer.
-//! 5. `store/read_forwarder.rs` asks the first owner. `rpc/batcher.rs` sends the request at once or,
+//! 5. `store/reading/forwarder.rs` asks the first owner. `rpc/batcher.rs` sends the request at once or,
 //!    while a call is in flight, together with those of other threads, over a kept connection
 //!    (`rpc/pool.rs`).
 //! 6. The owner takes the same steps 1 to 3, checks that it may answer for that placement, and
 //!    answers from its table. If what it has is the copy of a write that is not finished, it
-//!    waits for the end of that (`store/unfinished_copies.rs`). Another owner is asked only when
+//!    waits for the end of that (`store/copies/unfinished.rs`). Another owner is asked only when
 //!    the first one is known to be gone. Only beside nodes of the original is the one that the
 //!    key belongs to asked too (`store/legacy/calls.rs`).
 //!
@@ -55,19 +55,19 @@
 //! 1. `rpc/dispatch.rs` offers the call to `store/fast_path.rs`, which takes a responder
 //!    (`rpc/responder.rs`): whichever thread knows the result later sends the reply. The connection's
 //!    thread waits for the next call. Other calls that write go to `store/handler.rs`, which waits.
-//! 2. `store/write.rs` gives the write an id (`store/recent_writes.rs`) and looks up the key's
+//! 2. `store/writing/write.rs` gives the write an id (`store/once/recent_writes.rs`) and looks up the key's
 //!    primary in the routing snapshot (`store/rebalance/routing.rs`, `store/placement.rs`,
-//!    `hash_ring.rs`). `store/write_forwarder.rs` brings it there together with other writes
-//!    (`rpc/batcher.rs`), also if this node is the primary. `store/write_retrier.rs` repeats what got
+//!    `hash_ring.rs`). `store/writing/forwarder.rs` brings it there together with other writes
+//!    (`rpc/batcher.rs`), also if this node is the primary. `store/writing/retrier.rs` repeats what got
 //!    no result.
-//! 3. At the primary, `store/primary.rs` takes over: `store/write_locks.rs` locks the key, a write
-//!    that is known by its id is answered, `store/read.rs` reads the latest version, and
-//!    `store/key_writes.rs` makes a larger one. `store/limits.rs` checks the room.
-//! 4. `store/replicator.rs` sends copies to all owners in all placements of the list, in one call to
+//! 3. At the primary, `store/writing/primary.rs` takes over: `store/writing/locks.rs` locks the key, a write
+//!    that is known by its id is answered, `store/reading/read.rs` reads the latest version, and
+//!    `store/writing/key_writes.rs` makes a larger one. `store/limits.rs` checks the room.
+//! 4. `store/writing/replicator.rs` sends copies to all owners in all placements of the list, in one call to
 //!    each (`rpc/fanout.rs`). Each owner applies them to its table (`store/table.rs`) and does not
 //!    show them yet.
 //! 5. When all owners have it, the primary applies the write and acknowledges it. What an owner
-//!    holds up goes on in `store/finisher.rs`.
+//!    holds up goes on in `store/copies/finisher.rs`.
 //!
 //! # Map
 //!

@@ -15,7 +15,7 @@ use crate::client::ring::RingClient;
 use crate::diststore::KeyRange;
 use crate::error::Error;
 use crate::hash_ring::point;
-use crate::store::network_scan::{NetworkScan, SETTLE_TIMEOUT};
+use crate::store::reading::network_scan::{NetworkScan, SETTLE_TIMEOUT};
 use crate::sys::Instant;
 
 /// The formats that hold any bytes.

@@ -4,11 +4,11 @@ use std::cell::Cell;
 
 use crate::diststore::{TStoreSyncClient, Write};
 use crate::location::Location;
-use crate::store::key_writes::{WriteReply, WriteRequest};
 use crate::store::placement::NodeId;
-use crate::store::primary_clocks::PrimaryClocks;
 use crate::store::types::Client;
 use crate::store::wire::from_request;
+use crate::store::writing::key_writes::{WriteReply, WriteRequest};
+use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::Instant;
 
 /// Stands for the process that is at a location, whatever its generation.

@@ -23,12 +23,12 @@ use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
-use crate::store::key_writes::{Condition, WriteReply, WriteRequest};
-use crate::store::primary_clocks::PrimaryClocks;
-use crate::store::recent_writes::{WriteIds, WriteOutcome};
+use crate::store::once::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::types::{CLIENT_TIMEOUT, Client, expiry_of, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::refused;
+use crate::store::writing::key_writes::{Condition, WriteReply, WriteRequest};
+use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::{Instant, thread};
 
 /// Longer than a node retries before it refuses, so that the client receives the reason.

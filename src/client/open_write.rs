@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use crate::error::{Error, message};
-use crate::store::key_writes::{Condition, WriteRequest};
+use crate::store::once::recent_writes::{WriteId, WriteOutcome};
 use crate::store::placement::NodeId;
-use crate::store::recent_writes::{WriteId, WriteOutcome};
 use crate::store::types::{CLIENT_TIMEOUT, NOT_IN_TIME, expiry_of};
+use crate::store::writing::key_writes::{Condition, WriteRequest};
 use crate::sys::Instant;
 
 use super::topology::Target;

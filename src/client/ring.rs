@@ -23,16 +23,16 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
-use crate::store::key_writes::{Condition, WriteReply, WriteRequest};
-use crate::store::list::list;
-use crate::store::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
+use crate::store::once::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::placement::{Key, Placement};
-use crate::store::primary_clocks::PrimaryClocks;
-use crate::store::recent_writes::{WriteIds, WriteOutcome};
+use crate::store::reading::list::list;
+use crate::store::reading::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
 use crate::store::types::{Client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::refused;
-use crate::store::write_forwarder::{ForwardedWrite, WriteForwarder};
+use crate::store::writing::forwarder::{ForwardedWrite, WriteForwarder};
+use crate::store::writing::key_writes::{Condition, WriteReply, WriteRequest};
+use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::{Instant, Mutex};
 
 /// The most bytes of keys in a page of a listing.

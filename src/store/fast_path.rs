@@ -8,8 +8,8 @@
 
 use log::debug;
 
+use super::once::recent_writes::WriteOutcome;
 use super::placement::Key;
-use super::recent_writes::WriteOutcome;
 use super::store::Store;
 use super::types::Refusal;
 use super::versions::{Entry, Value};

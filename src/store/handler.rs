@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use log::{debug, info, warn};
 
-use super::key_writes::{WriteReply, WriteRequest};
 use super::members::is_decision_due;
 use super::placement::{Key, NodeId};
 use super::rebalance::{Phase, Pull, RebalanceStatus};
 use super::store::Store;
 use super::visible::VisibleStore;
 use super::wire::{NOT_AN_OWNER, members, refused, to_read_result, to_requests};
+use super::writing::key_writes::{WriteReply, WriteRequest};
 use crate::diststore::{self as wire, StoreSyncClient, StoreSyncHandler, TStoreSyncClient};
 use crate::endpoint::Endpoint;
 use crate::error::Error;

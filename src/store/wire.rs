@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::key_writes::{Condition, PendingWrite, WriteReply, WriteRequest};
 use super::limits::StoreLimits;
+use super::once::recent_writes::{RecentWrite, WriteId, WriteIds, WriteOutcome};
 use super::placement::{Key, NodeId, Placement};
 use super::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
-use super::recent_writes::{RecentWrite, WriteId, WriteIds, WriteOutcome};
 use super::table::{Cursor, Page, STRIPES, stripe_of};
 use super::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
 use super::versions::{Entry, Value, is_valid};
+use super::writing::key_writes::{Condition, PendingWrite, WriteReply, WriteRequest};
 use crate::diststore as wire;
 use crate::location::Location;
 use crate::locator;

@@ -18,8 +18,8 @@ use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::call;
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, MEMTABLE, SyncMode};
 use thrifty_p2p::store::durable::row::Change;
+use thrifty_p2p::store::once::recent_writes::{WriteId, WriteOutcome};
 use thrifty_p2p::store::placement::Key;
-use thrifty_p2p::store::recent_writes::{WriteId, WriteOutcome};
 use thrifty_p2p::store::versions::Entry;
 
 /// Nodes with data directories. A node that has ended is None.

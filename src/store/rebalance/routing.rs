@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst, fence};
 use super::Phase;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
-use crate::store::write_sequence::WriteSequence;
+use crate::store::writing::sequence::WriteSequence;
 
 /// Where a key is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -372,7 +372,7 @@ impl Routing {
     }
 
     /// Is it this node that counts the loss of a value that was written for the key of that point
-    /// (see [`split_losses`](crate::store::split_losses))?
+    /// (see [`split_losses`](crate::store::splits::losses))?
     pub fn counts_loss(&self, point: u32, writer: u16) -> bool {
         let key = Key { point, bytes: &[] };
         let owners = self.current().owners(key, self.replicas.unwrap_or(0));

@@ -1,0 +1,195 @@
+//! Which writes must not be executed, because an attempt has had its result already, or may have.
+//!
+//! A primary knows what became of the writes of its keys ([`recent_writes`](super::recent_writes)), as
+//! soon as it has copied what it owns. Only before that, and when a sender has turned to it from another
+//! process, which may still execute the write, it asks all other nodes.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use log::debug;
+
+use super::recent_writes::{Recall, WriteId, WriteOutcome};
+use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::parallel::parallel_map;
+use crate::store::placement::Key;
+use crate::store::store::Store;
+use crate::store::types::ATTEMPT_LIFETIME_MS;
+use crate::store::writing::key_writes::{WriteReply, WriteRequest};
+use crate::store::writing::primary::{Batch, LockedKey};
+use crate::sys::Instant;
+
+/// How long a call takes at most whose reply is not too late, in milliseconds.
+const CALL_MS: u64 = 2_000;
+
+/// Peers asked at the same time for what became of a write.
+const PARALLEL: usize = 8;
+
+impl Store {
+    /// Answers the requests whose result is known, those that come too late, and those whose
+    /// result another node may know and does not tell.
+    pub(crate) fn without_known<'a>(
+        &self,
+        mut locked: Vec<LockedKey<'a>>,
+        batch: &mut Batch<'_>,
+    ) -> Vec<LockedKey<'a>> {
+        let mut asked = Vec::new();
+        for locked in &locked {
+            let all = locked.indexes.iter().map(|index| batch.requests[*index]);
+            asked.extend(all.filter(|request| {
+                self.is_doubtful(locked.key, request)
+                    && self.recent.ask_others(request.id, self.started_ms(request))
+            }));
+        }
+        let elsewhere = self.recall_from_peers(asked);
+        for locked in &mut locked {
+            let key = locked.key;
+            locked.indexes.retain(|index| {
+                let known = self.known_reply(key, batch.requests[*index], &elsewhere);
+                known.map(|reply| batch.replies[*index] = reply).is_none()
+            });
+        }
+        locked.retain(|locked| !locked.indexes.is_empty());
+        locked
+    }
+
+    /// When the first attempt of a write began, by the store's clock.
+    fn started_ms(&self, request: &WriteRequest) -> u64 {
+        let started = request.started.saturating_duration_since(self.started);
+        started.as_millis() as u64
+    }
+
+    /// What this node knows of a write.
+    pub(crate) fn recall(&self, request: &WriteRequest) -> Recall {
+        self.recent.recall(request.id, self.started_ms(request))
+    }
+
+    /// May another node know the write and this one not?
+    fn is_doubtful(&self, key: Key<'_>, request: &WriteRequest) -> bool {
+        let is_open = || self.recall(request) == Recall::AskedFor;
+        request.is_retry || !self.knows_writes(key) || is_open()
+    }
+
+    /// Does this node know what became of the finished writes of the key?
+    fn knows_writes(&self, key: Key<'_>) -> bool {
+        let until = self.asks_all_until.load(Relaxed);
+        self.routing().holds(key) && (until == 0 || self.clock_ms() >= until)
+    }
+
+    /// The reply to a request that must not be executed. `elsewhere` is what peers know.
+    fn known_reply(
+        &self,
+        key: Key<'_>,
+        request: &WriteRequest,
+        elsewhere: &HashMap<WriteId, WriteReply>,
+    ) -> Option<WriteReply> {
+        if Instant::now() >= request.deadline {
+            // An earlier attempt may have had effect.
+            return Some(WriteReply::Unfinished);
+        }
+        match self.recall(request) {
+            Recall::Known(outcome) => {
+                // Until its coordinator has finished it, the write may still get a larger version.
+                let is_finished = self.wait_for_write(key, outcome.version);
+                Some(
+                    match is_finished && self.recall(request) == Recall::Known(outcome) {
+                        true => reply_of(outcome),
+                        false => WriteReply::Unfinished,
+                    },
+                )
+            }
+            Recall::Running | Recall::AskedFor => Some(WriteReply::Unfinished),
+            Recall::Forgotten => Some(WriteReply::Unfinished),
+            // All processes that knew it may have ended.
+            Recall::Unknown => match elsewhere.get(&request.id) {
+                // All owners know what was finished. This was replaced before it was.
+                Some(WriteReply::Done(outcome)) if !outcome.is_unmet && self.knows_writes(key) => {
+                    Some(WriteReply::Unfinished)
+                }
+                Some(known) => Some(known.clone()),
+                // It may have run before the network started again.
+                None => {
+                    let restored_at = self.restored_at.load(Relaxed);
+                    let is_old = self.started_ms(request) as i64 <= restored_at;
+                    (request.is_retry && is_old).then_some(WriteReply::Unfinished)
+                }
+            },
+        }
+    }
+
+    /// Asks all peers what became of these writes. No reply for those that nobody knows.
+    fn recall_from_peers(&self, asked: Vec<&WriteRequest>) -> HashMap<WriteId, WriteReply> {
+        let mut known = HashMap::new();
+        if asked.is_empty() {
+            return known;
+        }
+        let peers = self.rebalance().peers();
+        let named = asked.iter().map(|request| wire::WriteId {
+            age: Some(request.started.elapsed().as_millis() as i64),
+            ..request.id.into()
+        });
+        let wire: Vec<_> = named.collect();
+        let ids = asked.iter().map(|request| request.id);
+        let replies = parallel_map(&peers, PARALLEL, |peer| {
+            let recalled = self
+                .peers
+                .call(&peer.location, |client| client.recall_writes(wire.clone()));
+            recalled.map_err(|e| {
+                let why = self.on_failed_call(peer, &e);
+                debug!("writes are not recalled: {why}");
+            })
+        });
+        for reply in replies {
+            let Ok(results) = reply else {
+                // That one may know them.
+                return ids.map(|id| (id, WriteReply::Unfinished)).collect();
+            };
+            for (id, result) in ids.clone().zip(results) {
+                let reply = WriteReply::from(result);
+                let is_known = reply != WriteReply::Done(WriteOutcome::default());
+                // Who knows that it was undone, or not finished, knows more than others.
+                if is_known && !matches!(known.get(&id), Some(known) if rank(known) > rank(&reply))
+                {
+                    known.insert(id, reply);
+                }
+            }
+        }
+        known
+    }
+
+    /// What became of these writes, as far as this node knows, for a peer that executes those that
+    /// nobody knows.
+    pub(crate) fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
+        let now = self.clock_ms();
+        let recall = |id: wire::WriteId| {
+            let age = id.age.and_then(|age| u64::try_from(age).ok());
+            let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + CALL_MS);
+            match self.recent.recall_for_peer(id.into(), started, now) {
+                Recall::Unknown | Recall::AskedFor => WriteReply::Done(WriteOutcome::default()),
+                Recall::Forgotten | Recall::Running => WriteReply::Unfinished,
+                Recall::Known(outcome) if self.unfinished.has_version(outcome.version) => {
+                    WriteReply::Unfinished
+                }
+                Recall::Known(outcome) => reply_of(outcome),
+            }
+        };
+        ids.into_iter().map(recall).collect()
+    }
+}
+
+/// Larger for what counts more of the replies of several peers.
+fn rank(reply: &WriteReply) -> u8 {
+    match reply {
+        WriteReply::Unfinished | WriteReply::NotPrimary => 2,
+        WriteReply::Refused(_) => 1,
+        WriteReply::Done(_) => 0,
+    }
+}
+
+/// The reply to another attempt of a write with that outcome.
+fn reply_of(outcome: WriteOutcome) -> WriteReply {
+    match outcome.is_undone {
+        true => WriteReply::Refused("an earlier attempt was given up".into()),
+        false => WriteReply::Done(outcome),
+    }
+}

@@ -1,0 +1,150 @@
+//! How what became of recent writes moves with their keys, so that an attempt that comes late finds it
+//! at the key's next primary too.
+//!
+//! An owner gets it with each copy of a write. A node that becomes an owner gets it from the nodes that
+//! it copies keys from, after the keys: since then it is an owner for all that write them.
+//!
+//! On disk is only the last write of each key. When a network starts again from its disks, what one of
+//! them has may have been replaced on others before it was acknowledged. So a node believes its disk, and
+//! those of others, if a key still has the version of that write when the node has copied all keys. Then
+//! nobody may know a write that began before the network started again: it is not made once more.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use log::debug;
+
+use super::recent_writes::{END, RecentPage, RecentWrite};
+use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::retry::jittered;
+use crate::store::moving::puller::RETRY;
+use crate::store::placement::{Key, NodeId};
+use crate::store::rebalance::Pull;
+use crate::store::store::Store;
+use crate::store::types::ATTEMPT_LIFETIME_MS;
+use crate::store::wire::{from_recent_write, to_recent_write};
+
+impl Store {
+    /// Copies what a source knows of recent writes. Called when all of its pages were copied. False if
+    /// the source is not ready. Blocks for a few calls.
+    pub(crate) fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
+        let mut place = Some(0);
+        while let Some(at) = place {
+            let writes = self.peers.call(&source.location, |client| {
+                client.pull_writes(pull.into(), at)
+            });
+            let now = self.clock_ms();
+            match writes {
+                Ok(page) => {
+                    if let Some(ago) = page.restored_for.filter(|ago| *ago >= 0) {
+                        // What this node knows itself is closer to the truth.
+                        let at = (now as i64 - ago).max(0);
+                        let _ = self.restored_at.compare_exchange(-1, at, Relaxed, Relaxed);
+                    }
+                    for write in page.writes.unwrap_or_default() {
+                        let (write, is_from_disk) = from_recent_write(write);
+                        let writes = if is_from_disk {
+                            &self.recovered_writes
+                        } else {
+                            &self.recent
+                        };
+                        writes.learn(&write, now);
+                    }
+                    // It grows, so that this ends.
+                    place = page.next_place.filter(|next| *next > at);
+                }
+                Err(e) if e.is_unknown_method() => {
+                    debug!(
+                        "{} is older: all nodes are asked for recent writes",
+                        source.location
+                    );
+                    self.asks_all_until
+                        .fetch_max(now + ATTEMPT_LIFETIME_MS, Relaxed);
+                    return true;
+                }
+                Err(e) => {
+                    let why = self.on_failed_call(source, &e);
+                    debug!("{} sends no writes yet: {why}", source.location);
+                    self.wait_for_change(self.changes(), jittered(RETRY));
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// What became of recent writes of the keys that a puller owns and lacks, from that place on. None
+    /// while this node is not ready to send.
+    pub(crate) fn writes_for(&self, pull: &Pull, place: u64) -> Option<wire::RecentWrites> {
+        let routing = self.routing().clone();
+        let filter = self.rebalance().transfer_filter(pull)?;
+        let wanted = |point| filter.includes(Key { bytes: b"", point });
+        // Those that were under way before the puller became an owner. It gets the others itself.
+        if place == 0 && !self.are_finished(&self.unfinished_at(wanted)) {
+            return None;
+        }
+        let (mut writes, mut next, now) = (Vec::new(), Some(place), self.clock_ms());
+        // In this order: what is confirmed meanwhile is in the second memory by then.
+        if place < END {
+            let page = self.recovered_writes.page(place, now, wanted);
+            writes.extend(page.writes.iter().map(|write| to_recent_write(write, true)));
+            next = page.next.or(Some(END));
+        }
+        if let Some(place) = next.and_then(|next| next.checked_sub(END)) {
+            let page = self.recent.page(place, now, wanted);
+            // Afterwards: what is unfinished now may still get another outcome.
+            let unfinished = self.unfinished.versions();
+            let is_finished = |write: &&RecentWrite| !unfinished.contains(&write.outcome.version);
+            let finished = page.writes.iter().filter(is_finished);
+            writes.extend(finished.map(|write| to_recent_write(write, false)));
+            next = page.next.map(|next| END + next);
+        }
+        let ago = self.restored_for().filter(|ago| *ago < ATTEMPT_LIFETIME_MS);
+        // Not while it is isolated: the others may go on without this node.
+        self.is_current(&routing).then(|| wire::RecentWrites {
+            writes: Some(writes),
+            next_place: next.map(|next| next as i64),
+            restored_for: ago.map(|ago| ago as i64),
+        })
+    }
+
+    /// The copies here of keys at these points whose writes may not be finished. Without those of
+    /// processes that are gone, which are brought to all owners.
+    fn unfinished_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
+        let routing = self.routing();
+        let coordinators = self.unfinished.coordinators().into_iter();
+        let coordinators = coordinators.filter(|node| !routing.is_gone(node));
+        let copies = coordinators.flat_map(|node| self.unfinished.of(&node).all());
+        let copies = copies.filter(|(_, copy)| wanted(Key::new(&copy.key).point));
+        copies.map(|(_, copy)| (copy.key, copy.version)).collect()
+    }
+
+    /// The network starts again from what is on its disks. The processes that wrote that ended before those
+    /// that read it began.
+    pub(crate) fn note_restore(&self) {
+        self.restored_at.fetch_max(0, Relaxed);
+    }
+
+    /// How long ago the last process of before ended, in milliseconds, if there was one.
+    fn restored_for(&self) -> Option<u64> {
+        let at = u64::try_from(self.restored_at.load(Relaxed)).ok()?;
+        Some(self.clock_ms().saturating_sub(at))
+    }
+
+    /// This node has copied all keys that it owns: the writes that the disks have of the versions in its
+    /// table have taken effect.
+    pub(crate) fn confirm_recovered_writes(&self) {
+        if self.recovered_writes.is_empty() {
+            return;
+        }
+        let (mut place, now) = (Some(0), self.clock_ms());
+        while let Some(at) = place {
+            let RecentPage { writes, next } = self.recovered_writes.page(at, now, |_| true);
+            let has_it =
+                |write: &&RecentWrite| self.table.has_version(write.point, write.outcome.version);
+            let confirmed = writes.iter().filter(has_it);
+            confirmed.for_each(|write| self.recent.learn(write, now));
+            place = next;
+        }
+        self.recovered_writes.clear();
+    }
+}

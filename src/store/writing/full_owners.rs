@@ -1,0 +1,57 @@
+//! `FullOwners`: the other nodes whose disks are full, so that a primary refuses values before it sends them.
+//!
+//! An owner's own rejection does not protect its disk. It must keep the undo of the write, which has the
+//! value from before, and in a rebalance the write itself, which cannot be undone then.
+
+use std::collections::BTreeMap;
+
+use arc_swap::ArcSwap;
+
+use crate::diststore::TStoreSyncClient;
+use crate::rpc::pool::Pool;
+use crate::store::durable::committer::IS_FULL;
+use crate::store::placement::{Key, NodeId};
+use crate::store::rebalance::Routing;
+use crate::store::types::{Client, Refusal};
+
+/// Members with full disks, and what each has said. Requests read them without a lock.
+#[derive(Default)]
+pub(crate) struct FullOwners(ArcSwap<BTreeMap<NodeId, Refusal>>);
+
+impl FullOwners {
+    /// That owner has rejected a copy.
+    pub fn on_rejection(&self, owner: &NodeId, why: &str) {
+        if why.contains(IS_FULL) && !self.0.load().contains_key(owner) {
+            self.set(owner, Some(why));
+        }
+    }
+
+    /// Do all other owners of the key have room for a value, as far as is known?
+    pub fn check(&self, key: Key<'_>, routing: &Routing) -> Result<(), Refusal> {
+        let full = self.0.load();
+        let owner = full.iter().find(|(node, _)| routing.is_owner(node, key));
+        owner.map_or(Ok(()), |(node, why)| {
+            Err(format!("{}: {why}", node.location))
+        })
+    }
+
+    /// Asks each whether its disk is still full, and forgets it otherwise. Blocks for these calls.
+    pub fn refresh(&self, peers: &Pool<Client>) {
+        for owner in self.0.load_full().keys() {
+            let stats = peers.call(&owner.location, |client| client.stats(false));
+            self.set(
+                owner,
+                stats.ok().and_then(|stats| stats.full_disk).as_deref(),
+            );
+        }
+    }
+
+    fn set(&self, owner: &NodeId, why: Option<&str>) {
+        self.0.rcu(|full| {
+            let mut full = BTreeMap::clone(full);
+            full.retain(|node, _| node.location != owner.location);
+            full.extend(why.map(|why| (owner.clone(), why.to_owned())));
+            full
+        });
+    }
+}
