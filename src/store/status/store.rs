@@ -227,7 +227,12 @@ impl StoreStatus {
 
 impl NodeStatus {
     fn full_disk(&self) -> Option<&str> {
-        self.stats.as_ref()?.full_disk.as_deref()
+        // The stubs default to an empty text.
+        self.stats
+            .as_ref()?
+            .full_disk
+            .as_deref()
+            .filter(|why| !why.is_empty())
     }
 
     /// Does the node serve clients, and has it ended its last rebalance?
