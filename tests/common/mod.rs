@@ -37,6 +37,8 @@ pub mod raw;
 pub mod stores;
 #[cfg(target_os = "linux")]
 mod switch;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod threads;
 pub mod untrusted;
 
 /// The timeout for everything that normally takes a moment.

@@ -90,6 +90,7 @@ const CHECKS: [Check; 8] = [
 
 #[test]
 fn stubs_of_every_language_are_generated_and_compile_where_its_tools_are_installed() {
+    long_test!();
     if !has("thrift", &["--version"]) {
         eprintln!("skipped: needs the Thrift compiler");
         return;

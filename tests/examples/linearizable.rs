@@ -506,6 +506,7 @@ fn a_search_beyond_its_limit_is_undecided() {
 
 #[test]
 fn a_hundred_thousand_operations_of_sixteen_clients_take_seconds() {
+    long_test!();
     let mut register = Register::with_swaps(1, 16, 100_000, 1000, 0);
     let began = Instant::now();
     assert!(is_accepted(&register.history));

@@ -19,6 +19,7 @@ fn copy_command(folder: &Path) -> String {
 
 #[test]
 fn the_service_builds_elsewhere_without_warnings_and_its_nodes_share_the_pages() {
+    long_test!();
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().join("visits");
     let mut copy = Command::new("sh");
@@ -37,6 +38,9 @@ fn the_service_builds_elsewhere_without_warnings_and_its_nodes_share_the_pages()
     build.env("CARGO_TARGET_DIR", &target);
     // All is built once and not debugged.
     build.envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "0")]);
+    build
+        .env("CARGO_PROFILE_DEV_OPT_LEVEL", "0")
+        .env_remove("CARGO_PROFILE_DEV_CODEGEN_UNITS");
     let built = build.output().unwrap();
     let printed = String::from_utf8_lossy(&built.stderr);
     assert!(built.status.success(), "{printed}");

@@ -31,6 +31,7 @@ fn assert_starts(lines: &[String], starts: &[&str]) {
 
 #[test]
 fn rings_prints_lookups_for_each_size_an_addition_and_the_memory() {
+    long_test!();
     let lines = lines("rings", &["5", "50", "--size", "20"]);
     assert_eq!(lines.len(), 5, "{lines:#?}");
     let starts = [
