@@ -226,6 +226,11 @@ impl Store {
 
     /// Computes until when this node may serve.
     pub(crate) fn update_quorum(&self) {
+        if self.routing().is_agreed() {
+            // If an older node joins, the wait for confirmations begins again.
+            self.quorum.lock().forget_loss();
+            self.refuses_calls.store(false, Relaxed);
+        }
         if !self.needs_confirmations() {
             return;
         }

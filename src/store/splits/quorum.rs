@@ -98,6 +98,11 @@ impl Quorum {
         lost_at.is_some_and(|at| now - at >= PATIENCE_MS)
     }
 
+    /// The time without confirmations so far does not count.
+    pub fn forget_loss(&mut self) {
+        self.lost_at = None;
+    }
+
     /// Has this node promised nothing to a silent member?
     fn is_free(&self, now: u64, silent: &[Location]) -> bool {
         let mut promised = self.promised.iter();
