@@ -419,7 +419,10 @@ impl Store {
                 true => Need::Deletion,
                 false => Need::Value,
             })?;
-            let growth = self.table.growth(key, entry);
+            let growth = match self.limits.memory {
+                usize::MAX => 0,
+                _ => self.table.growth(key, entry),
+            };
             let (key, value) = (key.bytes.len(), entry.value_len());
             self.limits.check(key, value, growth, *used)?;
             *used += growth;
