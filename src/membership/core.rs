@@ -70,6 +70,8 @@ pub struct Membership {
     /// Locations whose records have changed recently, the newest last. An exchange has their
     /// current records.
     pub(super) rumors: Vec<Location>,
+    /// This node has given up a record of its own that was too far ahead of the network's time.
+    pub(super) was_ahead: bool,
     /// How slow this node seems itself; 0 is healthy (see `failure_detector`).
     pub(super) local_health: u32,
     /// The calls in flight. Tokens increase with time.
@@ -152,6 +154,7 @@ impl Membership {
             ring: BTreeSet::new(),
             contacts: BTreeMap::new(),
             rumors: Vec::new(),
+            was_ahead: false,
             local_health: 0,
             calls: BTreeMap::new(),
             last_token: 0,

@@ -200,7 +200,8 @@ impl Membership {
         }
         if received.supersedes(&own) || own.was_declared_down(received) {
             // Twice the limit of other records: a record that others accept must be refutable.
-            if received.incarnation > self.max_incarnation(2) {
+            // Not one that this node has given up: the others drop it too, and would reject the refutation.
+            if received.incarnation > self.max_incarnation(if self.was_ahead { 1 } else { 2 }) {
                 return Err(RejectReason::ClockSkew);
             }
             let is_this_process = received.generation == own.generation;
@@ -249,6 +250,7 @@ impl Membership {
         for member in ahead {
             self.forget(&member.location);
         }
+        self.was_ahead |= own.incarnation > limit;
         if is_starting || own.incarnation > limit {
             // Members that have a larger record send it, and it is refuted.
             self.table.forget(&own.location);
@@ -275,5 +277,26 @@ impl Membership {
         let skew = config::MAX_CLOCK_SKEW.as_millis() as i64;
         let now = self.now.unix_millis;
         now.saturating_add(skew.saturating_mul(times))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_node_whose_time_was_set_back_does_not_outbid_its_record_of_before() {
+        let at = |hours: i64| Now {
+            monotonic: Duration::ZERO,
+            unix_millis: hours * 3_600_000,
+        };
+        let me = "127.0.0.1:1".parse().unwrap();
+        let mut node = Membership::new(me, "a".into(), Vec::new(), Default::default(), at(136), 1);
+        let before = node.own_record();
+        node.on_time_set(at(100), true);
+        assert!(node.merge_own(&before).is_err());
+        assert_eq!(node.own_record().incarnation, at(100).unix_millis);
     }
 }
