@@ -41,7 +41,10 @@ impl NetworkStatus {
     pub fn ask(dialer: &Dialer, peer: &Location) -> Result<NetworkStatus, Error> {
         let mut status = NetworkStatus::ask_once(dialer, peer)?;
         for _ in 1..ATTEMPTS {
-            if !status.live().any(|row| row.agreement == Agreement::Differs) {
+            let has = |agreement| status.live().any(|row| row.agreement == agreement);
+            // A joining node that has met a member is done in a moment. One that is alone may wait for long.
+            let is_joining = has(Agreement::Joining) && status.live().count() > 1;
+            if !has(Agreement::Differs) && !is_joining {
                 break;
             }
             thread::sleep(PAUSE);
