@@ -76,6 +76,7 @@ fn fifty_nodes_keep_every_bound_of_time_and_cost() {
 
 #[test]
 fn ten_nodes_started_at_the_same_time_form_one_network() {
+    long_test!();
     let _machine = machine();
     let rounds = std::env::var("NETWORK_ROUNDS").map_or(3, |text| text.parse().unwrap());
     for round in 1..=rounds {

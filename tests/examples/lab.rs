@@ -89,6 +89,7 @@ fn a_crash_of_a_node_breaks_a_store_with_one_copy_and_not_one_with_two() {
 
 #[test]
 fn a_power_cut_loses_what_was_acknowledged_and_not_synced_and_nothing_else() {
+    long_test!();
     let lab = lab();
     let disk = "truncate -s 16M file && mkfs.ext4 -q file && mkdir folder && \
         mount -o loop file folder && umount folder";
@@ -99,6 +100,7 @@ fn a_power_cut_loses_what_was_acknowledged_and_not_synced_and_nothing_else() {
 
 #[test]
 fn a_split_in_which_both_sides_write_loses_a_value_and_says_so() {
+    long_test!();
     let lab = lab();
     let name = format!("lab-probe-{}", std::process::id());
     let bridge = format!(

@@ -56,6 +56,7 @@ fn processes_prints_the_times_of_a_start_and_of_a_storeget() {
 
 #[test]
 fn moves_prints_joins_without_and_with_load_and_the_repair_after_a_kill() {
+    long_test!();
     let few = ["--keys", "2000", "--keys-at-kill", "2000", "--seconds", "1"];
     let lines = lines("moves", &few);
     let starts = [

@@ -113,6 +113,7 @@ fn equal_seeds_give_equal_runs() {
 #[test]
 fn without_grace_a_healed_network_removes_members_that_run() {
     long_test!();
+    long_test!();
     let config = Config {
         grace: Duration::ZERO,
         ..Config::default()
@@ -162,6 +163,7 @@ fn with_equal_incarnations_a_restart_is_not_noticed() {
 
 #[test]
 fn without_tombstones_of_down_members_a_healed_partition_does_not_merge() {
+    long_test!();
     /// Partitions a network into halves without seeds in the other half, and heals it.
     fn time_to_merge(config: Config) -> Option<Duration> {
         let mut simulator = Simulator::new(1, config);

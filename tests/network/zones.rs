@@ -214,6 +214,7 @@ fn zones_of(stores: &Stores, zones: &BTreeMap<Location, usize>, key: &str) -> Ve
 
 #[test]
 fn a_whole_zone_that_is_killed_at_once_loses_no_acknowledged_write() {
+    long_test!();
     const ZONES: usize = 3;
     let _machine = machine();
     let mut stores = Stores::start_in_zones(2 * ZONES, Some(ZONES), &["--replicas", "3"]);

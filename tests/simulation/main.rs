@@ -15,6 +15,10 @@
 
 #![cfg(target_os = "linux")]
 
+#[macro_use]
+#[path = "../common/long.rs"]
+mod long;
+
 mod cluster;
 mod disk;
 mod judge;

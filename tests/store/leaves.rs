@@ -93,6 +93,7 @@ fn of_two_deletions_one_finds_the_value_while_its_primary_leaves() {
 
 #[test]
 fn with_stop_a_node_leaves_although_that_takes_longer_than_it_may_serve_without_the_others() {
+    long_test!();
     let slow = ["--on-split=stop", "--page-delay=400"];
     let mut stores = Stores::start(4, &slow);
     put_large_values(&stores);

@@ -128,6 +128,7 @@ fn a_listing_has_the_keys_with_a_prefix_in_order_and_no_deleted_ones() {
 /// More keys than fit a message, of which a node may look at some in one call only.
 #[test]
 fn a_page_of_a_node_ends_before_it_is_too_large() {
+    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
     let ring = RingClient::connect(&node.location).unwrap();
     let client = StoreClient::new(node.location.clone());

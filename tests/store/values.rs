@@ -36,6 +36,7 @@ fn pairs_of_every_length() -> Vec<(Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn values_of_every_length_stay_equal_and_deleted_keys_stay_deleted() {
+    long_test!();
     let _machine = machine();
     let mut stores = Stores::start(3, &["--replicas", "2"]);
     let pairs = pairs_of_every_length();

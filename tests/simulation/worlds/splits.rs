@@ -157,7 +157,7 @@ fn the_larger_side_serves_within_five_seconds() {
 
 #[test]
 fn promises_hold_in_any_row_of_splits_and_restarts() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(crate::long::amount(1, 8), |seed| {
         let (nodes, replicas) = (any(&[2, 3, 3, 3, 4, 4, 5, 5, 6, 7]), any(&[2, 3, 3]));
         let (mut cluster, workload) =
             loaded(nodes, &format!("--replicas {replicas} {}", disks(seed)));
