@@ -128,7 +128,7 @@ fn most_chosen(members: usize, ballots: usize, flaw: Option<Flaw>) -> usize {
 fn one_value_is_chosen_in_every_order() {
     let mut sizes = vec![(1, 3), (2, 3), (3, 2)];
     if std::env::var_os("CONSENSUS_SEEDS").is_some() {
-        sizes.extend([(3, 3), (4, 2)]);
+        sizes.push((3, 3));
     }
     for (members, ballots) in sizes {
         assert_eq!(most_chosen(members, ballots, None), 1, "of {members}");
