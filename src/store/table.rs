@@ -6,7 +6,7 @@
 //! received, whatever has changed meanwhile.
 //!
 //! A copy that a primary sends is *unfinished* at first: it must not be read before the write is
-//! finished (`unfinished_copies`).
+//! finished (`copies::unfinished`).
 //!
 //! A key and its value are one allocation. With its share of the tree's nodes a small key
 //! costs about 100 bytes beyond its own.

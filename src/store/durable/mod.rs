@@ -13,7 +13,7 @@
 //! * [`row`]: how an entry is written;
 //! * [`committer`]: many changes in one sync.
 //!
-//! What a node does with its entries when it starts is in `recovery`, and what the nodes of a network
+//! What a node does with its entries when it starts is in `restart`, and what the nodes of a network
 //! decide together in the [rebalance](super::rebalance).
 
 mod ballast;

@@ -372,7 +372,7 @@ impl Routing {
     }
 
     /// Is it this node that counts the loss of a value that was written for the key of that point
-    /// (see [`split_losses`](crate::store::splits::losses))?
+    /// (see [`losses`](crate::store::splits::losses))?
     pub fn counts_loss(&self, point: u32, writer: u16) -> bool {
         let key = Key { point, bytes: &[] };
         let owners = self.current().owners(key, self.replicas.unwrap_or(0));

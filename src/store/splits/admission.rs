@@ -3,7 +3,7 @@
 //! A member that is down and may be running (see [`membership`](crate::membership)) may serve
 //! clients on the other side of a split. By default both sides go on. While as many members as
 //! there are copies are silent, a key that this side does not have may be on the other one. After
-//! the split the larger version of each key wins, and the losses are counted ([`split_losses`](super::losses)).
+//! the split the larger version of each key wins, and the losses are counted ([`losses`](super::losses)).
 //!
 //! With `--on-split stop` a node serves only with a lease of the [`consensus`](crate::store::consensus). While
 //! a member runs an older program, a thread asks for confirmations instead ([`quorum`](super::quorum)).
