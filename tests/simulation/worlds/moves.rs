@@ -9,7 +9,7 @@ use crate::scene::{Scene, next_call};
 
 #[test]
 fn a_key_is_read_written_and_listed_in_every_step_of_its_move() {
-    simulate(6, || {
+    simulate(14, || {
         let (mut scene, hosts @ [joins, old, third]) = Scene::before_join("--replicas 1");
         let slow = DelaysCalls("rebalance_status", ms(200) + up_to(400));
         scene.spoil(&hosts, &[old], slow);
