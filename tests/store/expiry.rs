@@ -15,6 +15,9 @@ use crate::common::{NodeProcess, SOON, eventually, run, run_with_input};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// How far the clocks of two nodes may differ: each keeps the network's time to 50 ms, plus a call.
+const CLOCK_ERROR: Duration = Duration::from_millis(150);
+
 /// A key whose value expires between these instants: when its primary executes the write, it adds
 /// the time to live to its clock.
 struct Expiring {
@@ -28,10 +31,10 @@ fn write(client: &StoreClient, count: u32) -> Vec<Expiring> {
     let write = |number| {
         let key = format!("key {number}");
         let ttl = Duration::from_secs(2) + number * Duration::from_millis(60);
-        let earliest = Instant::now() + ttl;
+        let earliest = Instant::now() + ttl - CLOCK_ERROR;
         let written = client.put_expiring(key.as_bytes(), b"value", ttl, None);
         assert!(matches!(written.unwrap(), Conditional::Written(_)));
-        let latest = Instant::now() + ttl;
+        let latest = Instant::now() + ttl + CLOCK_ERROR;
         Expiring {
             key,
             earliest,
@@ -59,7 +62,8 @@ fn watch(client: &StoreClient, keys: &[Expiring]) {
                     assert!(began <= *latest, "{key} is read {:?} late", began - *latest);
                 }
                 Ok(None) => {
-                    assert!(Instant::now() >= *earliest, "{key} has gone early");
+                    let early = earliest.saturating_duration_since(Instant::now());
+                    assert!(early.is_zero(), "{key} has gone {early:?} early");
                     gone.insert(key);
                 }
                 Err(_) => (),
@@ -108,6 +112,7 @@ fn values_that_nobody_reads_are_deleted_too_and_no_others() {
         let key = format!("key {number}");
         ring.put_expiring(key.as_bytes(), b"value", ttl).unwrap();
     }
+    thread::sleep(CLOCK_ERROR);
     assert_eq!(ring.count(b"").unwrap(), 10, "a listing has no expired key");
     eventually("the values are deleted", SOON, || {
         let keys = |node: &NodeProcess| stats(&node.location)?.keys;
@@ -125,11 +130,12 @@ fn a_lock_that_expires_can_be_taken_at_once_by_whoever_wants_it() {
     let Conditional::Written(version) = lock(&clients[0], ttl) else {
         panic!("nobody has it");
     };
-    let second = lock(&clients[1], HOUR);
-    if began.elapsed() < ttl {
+    let written = Instant::now();
+    let second = lock(&clients[1], Duration::from_millis(1));
+    if began.elapsed() < ttl - CLOCK_ERROR {
         assert_eq!(second, Conditional::Differs(version));
     }
-    thread::sleep(ttl.saturating_sub(began.elapsed()) + Duration::from_millis(100));
+    thread::sleep(ttl.saturating_sub(written.elapsed()) + CLOCK_ERROR);
     let third = lock(&clients[2], HOUR);
     assert!(matches!(third, Conditional::Written(_)), "{third:?}");
     let held = clients[0].read(b"lock").unwrap();
@@ -154,7 +160,7 @@ fn a_restart_and_a_dump_keep_the_time_at_which_a_value_expires() {
     node.kill();
 
     let node = NodeProcess::start_exactly("storeserver", &arguments);
-    thread::sleep(Duration::from_secs(1).saturating_sub(written.elapsed()));
+    thread::sleep(Duration::from_secs(1).saturating_sub(written.elapsed()) + CLOCK_ERROR);
     assert_eq!(client.get(b"short").unwrap(), None);
     assert_eq!(client.read(b"long").unwrap(), long);
 
@@ -172,6 +178,7 @@ fn a_restart_and_a_dump_keep_the_time_at_which_a_value_expires() {
     // To the time that is left, the load adds what it takes.
     let loaded = client.read(b"long").unwrap().expires_at.unwrap();
     let later = loaded - long.expires_at.unwrap();
-    assert!((0..10_000).contains(&later), "{later} ms later");
+    let error = CLOCK_ERROR.as_millis() as i64;
+    assert!((-error..10_000).contains(&later), "{later} ms later");
     drop(node);
 }
