@@ -93,8 +93,9 @@ impl Durable {
         settle(self.nodes.iter().flatten());
     }
 
-    /// Keys received since the node was started, by its log.
+    /// Keys received since the node was started, by its log. There must be some.
     fn received(&self, index: usize) -> usize {
+        self.node(index).wait_for("rebalance: received ");
         let lines = self.node(index).lines();
         let counts = lines
             .iter()
@@ -179,6 +180,14 @@ pub fn put(client: &StoreClient, key: &str, value: &str) {
     client.put(key.as_bytes(), value.as_bytes()).unwrap();
 }
 
+/// Writes 500 keys and returns their value. It is so long that each node has far more than the 32 KiB
+/// that are copied without a comparison, whatever its share of the ring.
+fn put_enough_to_compare(client: &StoreClient, prefix: &str) -> String {
+    let value = "old ".repeat(250);
+    (0..500).for_each(|key| put(client, &format!("{prefix} {key}"), &value));
+    value
+}
+
 pub fn value(client: &StoreClient, key: &str) -> Option<String> {
     let value = client.get(key.as_bytes()).unwrap();
     value.map(|value| String::from_utf8(value).unwrap())
@@ -208,9 +217,7 @@ fn a_node_that_returns_copies_only_what_has_changed() {
     let _machine = machine();
     let mut stores = Durable::start(4);
     let client = stores.client(0);
-    for key in 0..500 {
-        put(&client, &format!("key {key}"), "old");
-    }
+    let old = put_enough_to_compare(&client, "key");
     stores.settle();
     let held = stats(&stores.node(3).location).unwrap().keys.unwrap();
     assert!(held > 200, "{held} keys");
@@ -227,7 +234,7 @@ fn a_node_that_returns_copies_only_what_has_changed() {
     let (received, returned) = (stores.received(3), stores.client(3));
     assert!(received <= 20, "{received} keys were copied");
     for key in 0..30 {
-        let expected = ["new", "", "old"][key / 10];
+        let expected = ["new", "", &old][key / 10];
         let found = value(&returned, &format!("key {key}")).unwrap_or_default();
         assert_eq!(found, expected, "key {key}");
     }
@@ -511,14 +518,13 @@ fn a_rolling_restart_fails_no_call_and_copies_nothing_twice() {
     long_test!();
     let _machine = machine();
     let mut stores = Durable::start(5);
-    for key in 0..500 {
-        put(&stores.client(0), &format!("more {key}"), "value");
-    }
+    put_enough_to_compare(&stores.client(0), "more");
     let load = start_load(&stores, 2);
+    run_for_a_while(&load);
     for index in 0..5 {
-        run_for_a_while(&load);
         let mut node = stores.nodes[index].take().unwrap();
         assert!(node.interrupt().success());
+        run_for_a_while(&load);
         stores.spawn(index, &[]);
         stores.settle();
         let (received, keys) = (stores.received(index), load.keys());
