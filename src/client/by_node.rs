@@ -4,10 +4,10 @@ use std::cell::Cell;
 
 use crate::diststore::{TStoreSyncClient, Write};
 use crate::location::Location;
+use crate::store::copies::key_writes::{WriteReply, WriteRequest};
 use crate::store::placement::NodeId;
 use crate::store::types::Client;
 use crate::store::wire::from_request;
-use crate::store::writing::key_writes::{WriteReply, WriteRequest};
 use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::Instant;
 

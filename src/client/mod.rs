@@ -2,10 +2,10 @@
 //! of each key. [`StoreClient`] calls one node, which may be a legacy node.
 
 mod by_node;
-pub(crate) mod open_write;
 pub mod ring;
 mod router;
 pub(crate) mod topology;
+pub(crate) mod unwritten;
 mod values;
 
 use std::cell::Cell;
@@ -14,22 +14,23 @@ use std::time::Duration;
 
 use log::debug;
 
-pub use self::ring::RingClient;
 use self::values::check_size;
-pub use self::values::{Conditional, Versioned};
 use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
+use crate::store::copies::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::once::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::types::{CLIENT_TIMEOUT, Client, expiry_of, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::refused;
-use crate::store::writing::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::{Instant, thread};
+
+pub use self::ring::RingClient;
+pub use self::values::{Conditional, Versioned};
 
 /// Longer than a node retries before it refuses, so that the client receives the reason.
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 12_000);

@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::by_node;
-use super::open_write::{Late, OpenWrite, Unwritten, WriteResults, existed};
 use super::router::Router;
 use super::topology::{Access, Target};
-pub use super::values::Mutation;
+use super::unwritten::{Late, OpenWrite, Unwritten, WriteResults, existed};
 use super::values::{Conditional, Versioned, check_size};
 use crate::diststore::{KeyPage, KeyRange, ReadResult, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
+use crate::store::copies::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::once::recent_writes::{WriteIds, WriteOutcome};
 use crate::store::placement::{Key, Placement};
 use crate::store::reading::list::list;
@@ -31,9 +31,10 @@ use crate::store::types::{Client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::refused;
 use crate::store::writing::forwarder::{ForwardedWrite, WriteForwarder};
-use crate::store::writing::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::{Instant, Mutex};
+
+pub use super::values::Mutation;
 
 /// The most bytes of keys in a page of a listing.
 const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;

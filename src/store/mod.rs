@@ -31,7 +31,7 @@
 //! 2. The primary locks the key (`writing::locks`): writes of one key follow one another. A write
 //!    that is known by its id is answered ([`once::recent_writes`]): what became of a write moves with its
 //!    key (`once::transfer`). Otherwise the primary reads the latest version where the key is read and
-//!    assigns a larger one ([`versions`], [`writing::key_writes`]). A deletion is the write of a tombstone. A
+//!    assigns a larger one ([`versions`], [`copies::key_writes`]). A deletion is the write of a tombstone. A
 //!    write may depend on the version that it finds, 0 for no value; beside legacy nodes that is
 //!    refused.
 //! 3. It sends copies to the owners in *every* placement of its list ([`rebalance`]). An
@@ -39,7 +39,7 @@
 //!    primary for gone, and answers with its own current placement. If the primary does not
 //!    know that one, or the owner does not know who is gone, the two exchange the membership,
 //!    and the owners in that placement get copies too. A copy is not shown until the write is
-//!    finished ([`copies::unfinished`]).
+//!    finished ([`unfinished_copies`]).
 //!    Copies of several writes for one owner go there in one call (`writing::replicator`).
 //! 4. An owner that cannot be reached is reported to the membership. The write goes on in the
 //!    background (`copies::finisher`) until the owner replies or is declared down, or is undone at its
@@ -50,7 +50,7 @@
 //! # The life of a read
 //!
 //! The first owner in the read placement that is not gone answers from its table. If what it has
-//! is an unfinished copy, it waits for the process that coordinates the write ([`writing::sequence`])
+//! is an unfinished copy, it waits for the process that coordinates the write ([`rebalance::sequence`])
 //! or, if that is gone, brings the copy to all owners itself. A node that may not answer refuses and
 //! never says "missing": it joined just now, or has heard no member for two seconds and may have
 //! been declared down, or has nothing of a key that may be on the other side of a split.
@@ -87,17 +87,17 @@
 //! Legacy nodes are on the ring but in no placement. A key that belongs to one by the ring is
 //! put to it as well and read from it first, without any promise (`legacy`).
 
+mod cluster;
 #[doc(hidden)]
 pub mod consensus;
 #[doc(hidden)]
 pub mod copies;
 #[doc(hidden)]
 pub mod durable;
-mod fast_path;
 pub mod handler;
 mod legacy;
 pub mod limits;
-mod members;
+mod lookup;
 mod moving;
 #[doc(hidden)]
 pub mod once;
@@ -107,20 +107,19 @@ pub mod placement;
 pub mod reading;
 #[doc(hidden)]
 pub mod rebalance;
+pub(super) mod restart;
 #[doc(hidden)]
 pub mod splits;
 pub(crate) mod status;
+mod storage;
 #[allow(clippy::module_inception)]
 pub mod store;
 #[doc(hidden)]
 pub mod table;
-mod throttle;
 #[doc(hidden)]
 pub mod types;
 #[doc(hidden)]
 pub mod versions;
-mod visible;
-mod watchdog;
 #[doc(hidden)]
 pub mod wire;
 #[doc(hidden)]
@@ -140,7 +139,7 @@ pub use {
 // The paths that these modules were released with.
 #[doc(hidden)]
 pub use {
-    copies::unfinished as unfinished_copies, once::recent_writes, reading::list,
-    reading::network_scan, splits::losses as split_losses, splits::quorum, writing::key_writes,
-    writing::primary_clocks, writing::sequence as write_sequence,
+    copies::key_writes, once::recent_writes, reading::list, reading::network_scan,
+    rebalance::sequence as write_sequence, splits::losses as split_losses, splits::quorum,
+    storage::unfinished_copies, writing::primary_clocks,
 };

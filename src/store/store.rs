@@ -18,43 +18,41 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{
-    AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Acquire, Ordering::Relaxed,
-    Ordering::Release,
-};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use log::debug;
 
+use super::cluster::throttle::Throttle;
 use super::consensus::{Consensus, Host, Sight};
-use super::copies::unfinished::UnfinishedCopies;
+use super::copies::execution::Execution;
+use super::copies::full_disks::FullOwners;
+use super::copies::sender::Replicator;
 use super::durable::committer::{Disk, Ticket};
 use super::durable::directory::Directory;
 use super::durable::room::Need;
 use super::durable::row::Change;
 use super::legacy::{Doubts, WaitingPuts};
 use super::limits::StoreLimits;
-use super::members;
+use super::lookup::forwarder::ReadForwarder;
+use super::moving::members;
 use super::once::recent_writes::{RecentWrites, WriteIds};
 use super::placement::{Key, NodeId};
-use super::reading::forwarder::ReadForwarder;
 use super::rebalance::{Rebalance, Routing};
 use super::splits::losses::SplitLosses;
 use super::splits::quorum::Quorum;
+use super::storage::key_locks::WriteLocks;
+use super::storage::unfinished_copies::UnfinishedCopies;
 use super::table::Table;
-use super::throttle::Throttle;
 use super::types::{
     CALL_TIMEOUT, Client, PEER_TIMEOUTS, QUORUM_TIMEOUTS, Refusal, SplitStoreClient, split_client,
 };
 use super::versions::Entry;
-use super::writing::execution::Execution;
 use super::writing::forwarder::WriteForwarder;
-use super::writing::full_owners::FullOwners;
-use super::writing::locks::WriteLocks;
 use super::writing::open_writes::OpenWrites;
-use super::writing::replicator::Replicator;
 use crate::diststore::StoreSyncClient;
 use crate::error::Error;
 use crate::location::Location;
@@ -62,7 +60,8 @@ use crate::node::Node;
 use crate::retry::jittered;
 use crate::rpc::pool::Pool;
 use crate::shutdown::Shutdown;
-use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread::JoinHandle};
+use crate::sys::thread::JoinHandle;
+use crate::sys::{Condvar, Instant, Mutex, MutexGuard};
 
 /// The pause between two attempts of a call, unless the rebalance changes before.
 const RETRY: Duration = Duration::from_millis(10);

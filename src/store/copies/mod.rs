@@ -1,5 +1,8 @@
 //! Copies of writes at the other owners of their keys, and what becomes of them if the primary dies.
 
-pub(super) mod finisher;
-pub(super) mod replica;
-pub mod unfinished;
+pub(super) mod execution;
+pub(super) mod full_disks;
+pub mod key_writes;
+pub(super) mod receiver;
+pub(super) mod sender;
+pub(super) mod stalled_writes;

@@ -23,6 +23,5 @@ mod database;
 pub mod directory;
 pub mod engine;
 mod reclaimer;
-pub(super) mod restart;
 pub mod room;
 pub mod row;

@@ -15,13 +15,13 @@ use crate::location::Location;
 use crate::locator::{self, TLocatorSyncClient};
 use crate::plural::counted;
 use crate::rpc::dialer::Timeouts;
+use crate::store::copies::key_writes::{Condition, WriteRequest};
 use crate::store::placement::Key;
 use crate::store::rebalance::{DEFAULT_REPLICAS, Phase};
 use crate::store::store::Store;
 use crate::store::table::{Cursor, STRIPES};
 use crate::store::types::{Client, Refusal};
 use crate::store::versions::{Entry, Value, written_at};
-use crate::store::writing::key_writes::{Condition, WriteRequest};
 use crate::sys::Instant;
 
 /// The time between two looks at the legacy nodes.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use log::{info, warn};
 
-use super::announcer::POLL_INTERVAL;
+use super::status_exchange::POLL_INTERVAL;
 use crate::error::Error;
 use crate::plural::counted;
 use crate::store::placement::Placement;

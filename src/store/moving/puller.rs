@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use log::{debug, info};
 
-use super::announcer::POLL_INTERVAL;
+use super::status_exchange::POLL_INTERVAL;
 use super::sweeper::Sweeper;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::retry::jittered;
+use crate::store::cluster::throttle::yield_to_clients;
 use crate::store::durable::committer::Ticket;
 use crate::store::durable::room::Need;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::store::Store;
 use crate::store::table::{BUCKETS, PAGE, Page, SMALL_PAGE, STRIPES, bucket_of};
-use crate::store::throttle::yield_to_clients;
 use crate::store::wire::from_page;
 use crate::sys::{Instant, processor_time};
 

@@ -18,9 +18,9 @@ use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::parallel::parallel_map;
+use crate::store::cluster::throttle::yield_to_clients;
 use crate::store::placement::{Key, Placement};
 use crate::store::table::{Cursor, STRIPES, stripe_of};
-use crate::store::throttle::yield_to_clients;
 use crate::store::types::Client;
 use crate::sys::{Instant, processor_time, thread};
 

@@ -39,6 +39,7 @@
 mod agreed;
 mod restore;
 mod routing;
+pub mod sequence;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -48,18 +49,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::placement::{NodeId, Placement};
-use super::table::Cursor;
-use super::write_sequence::WriteSequence;
+use restore::Storage;
+use routing::WriteEpoch;
+
+use self::sequence::WriteSequence;
+use crate::store::placement::{NodeId, Placement};
+use crate::store::table::Cursor;
 
 pub use agreed::Authority;
 pub use restore::{Absorb, LostKeys, Restored, Saved, Used};
 pub use routing::{ReadRoute, Routing, WriteTicket};
 pub use status::{Phase, PlacementHistory, RebalanceStatus};
 pub use transfer::{AttemptId, Pull, SharedKeys, TransferFilter};
-
-use restore::Storage;
-use routing::WriteEpoch;
 
 /// Copies kept of each key unless a node requires another number.
 pub const DEFAULT_REPLICAS: usize = 3;

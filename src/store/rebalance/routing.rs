@@ -11,12 +11,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst, fence};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicUsize, fence};
 
 use super::Phase;
+use super::sequence::WriteSequence;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
-use crate::store::writing::sequence::WriteSequence;
 
 /// Where a key is read.
 #[derive(Debug, Clone, PartialEq, Eq)]

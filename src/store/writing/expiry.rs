@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::key_writes::{Condition, WriteRequest};
+use crate::store::copies::key_writes::{Condition, WriteRequest};
 use crate::store::placement::Key;
 use crate::store::rebalance::ReadRoute;
 use crate::store::store::Store;

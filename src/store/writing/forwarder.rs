@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::key_writes::{WriteReply, WriteRequest};
 use super::primary_clocks::PrimaryClocks;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::error::Error;
@@ -12,6 +11,7 @@ use crate::location::Location;
 use crate::rpc::batcher::{Batcher, Item, OnReply};
 use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
+use crate::store::copies::key_writes::{WriteReply, WriteRequest};
 use crate::store::placement::NodeId;
 use crate::store::types::{PRIMARY_TIMEOUTS, SplitStoreClient, split_client};
 use crate::store::wire::from_request;

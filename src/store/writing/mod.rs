@@ -1,16 +1,10 @@
 //! Writing: from the node that a client calls (`write`) to the key's `primary`, which gives the write
 //! its version and sends the copies.
 
-pub(super) mod execution;
 pub(super) mod expiry;
 pub(crate) mod forwarder;
-pub(super) mod full_owners;
-pub mod key_writes;
-pub(super) mod locks;
 pub(super) mod open_writes;
 pub(super) mod primary;
 pub mod primary_clocks;
-pub(super) mod replicator;
 pub(super) mod retrier;
-pub mod sequence;
-pub(super) mod write;
+pub(super) mod writer;

@@ -1,6 +1,6 @@
 //! `OpenWrite`: a client's write that has no result yet.
 
-use super::key_writes::WriteRequest;
+use crate::store::copies::key_writes::WriteRequest;
 use crate::store::once::recent_writes::WriteOutcome;
 use crate::store::placement::NodeId;
 use crate::store::types::Refusal;

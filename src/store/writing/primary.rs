@@ -4,21 +4,21 @@
 //! together: the keys are locked, the latest entries are read, versions are assigned, each
 //! other owner gets its copies in one call, the entries are applied here, and all are answered.
 //! No key waits for another one: what an owner that does not reply holds up goes on in the
-//! background ([`finisher`](crate::store::copies::finisher)), and its caller asks again by the write's id.
+//! background ([`finisher`](crate::store::copies::stalled_writes)), and its caller asks again by the write's id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use log::debug;
 
-use super::execution::Execution;
-use super::key_writes::{Condition, KeyWrites, WriteReply, WriteRequest};
-use super::locks::WriteGuard;
-use super::replicator::{ReplicaResult, ReplicaWrite};
+use crate::store::copies::execution::Execution;
+use crate::store::copies::key_writes::{Condition, KeyWrites, WriteReply, WriteRequest};
+use crate::store::copies::sender::{ReplicaResult, ReplicaWrite};
 use crate::store::durable::committer::Ticket;
 use crate::store::once::recent_writes::{Recall, WriteOutcome};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::WriteTicket;
+use crate::store::storage::key_locks::WriteGuard;
 use crate::store::store::Store;
 use crate::store::versions::{Entry, written_at};
 use crate::sys::Instant;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::forwarder::{ReadReply, ReadRequest};
 use crate::diststore::TStoreSyncClient;
+use crate::store::lookup::forwarder::{ReadReply, ReadRequest};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::ReadRoute;
 use crate::store::store::Store;

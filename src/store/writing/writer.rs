@@ -1,9 +1,9 @@
 //! Writing keys: each write is brought to its primary, as often as it takes, and takes effect once.
 
 use super::forwarder::ForwardedWrite;
-use super::key_writes::{Condition, WriteReply, WriteRequest};
 use super::open_writes::{LATE, OnDone, OpenWrite};
 use crate::rpc::batcher::OnReply;
+use crate::store::copies::key_writes::{Condition, WriteReply, WriteRequest};
 use crate::store::limits::MAX_VALUE;
 use crate::store::once::recent_writes::WriteOutcome;
 use crate::store::placement::Key;

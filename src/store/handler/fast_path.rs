@@ -8,14 +8,14 @@
 
 use log::debug;
 
-use super::once::recent_writes::WriteOutcome;
-use super::placement::Key;
-use super::store::Store;
-use super::types::Refusal;
-use super::versions::{Entry, Value};
-use super::wire::NOT_AN_OWNER;
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
+use crate::store::once::recent_writes::WriteOutcome;
+use crate::store::placement::Key;
+use crate::store::store::Store;
+use crate::store::types::Refusal;
+use crate::store::versions::{Entry, Value};
+use crate::store::wire::NOT_AN_OWNER;
 
 /// The names of the methods.
 const FETCH: &[u8] = b"fetch";

@@ -5,17 +5,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value;
 
-use super::status::key::KeyStatus;
-use super::status::store::StoreStatus;
-use super::store::Store;
 use crate::error::Error;
 use crate::http::Source;
 use crate::http::metrics::Metrics;
 use crate::node::Node;
+use crate::store::status::key::KeyStatus;
+use crate::store::status::store::StoreStatus;
+use crate::store::store::Store;
 use crate::sys::Mutex;
 
 /// A store as a source of what is shown.
-pub(super) struct VisibleStore {
+pub(crate) struct VisibleStore {
     store: Arc<Store>,
     /// The last status, from which follows how fast a rebalance is. Not held during a call.
     before: Mutex<Option<StoreStatus>>,

@@ -12,10 +12,10 @@ use log::debug;
 use super::recent_writes::{Recall, WriteId, WriteOutcome};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
+use crate::store::copies::key_writes::{WriteReply, WriteRequest};
 use crate::store::placement::Key;
 use crate::store::store::Store;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::writing::key_writes::{WriteReply, WriteRequest};
 use crate::store::writing::primary::{Batch, LockedKey};
 use crate::sys::Instant;
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::key_writes::{KeyWrites, PendingWrite};
-use super::sequence::WriteSequence;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::node::Node;
 use crate::rpc::fanout::call_all;
 use crate::rpc::pool::Pool;
+use crate::store::rebalance::sequence::WriteSequence;
 use crate::store::types::{Refusal, SplitStoreClient};
 use crate::store::versions::Entry;
 use crate::store::wire::{from_read_result, to_copy};

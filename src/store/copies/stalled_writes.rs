@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::unfinished::Orphan;
+use super::execution::Execution;
+use super::key_writes::KeyWrites;
 use crate::retry::jittered;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::WriteTicket;
+use crate::store::storage::unfinished_copies::Orphan;
 use crate::store::store::Store;
-use crate::store::writing::execution::Execution;
-use crate::store::writing::key_writes::KeyWrites;
 use crate::sys::Instant;
 
 /// The pause between two rounds.

@@ -15,10 +15,11 @@ use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeInclusive};
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::placement::Key;
-use super::versions::{Entry, Value, written_at};
+use crate::store::placement::Key;
+use crate::store::versions::{Entry, Value, written_at};
 use crate::sys::{Mutex, MutexGuard};
 
 /// Stripes of a table: enough that threads rarely meet in one, few enough that an empty

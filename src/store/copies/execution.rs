@@ -1,10 +1,10 @@
 //! `Execution`: writes of one key in progress at this node, with what they hold.
 
 use super::key_writes::KeyWrites;
-use super::locks::WriteGuard;
 use crate::store::durable::committer::Ticket;
 use crate::store::durable::row::Change;
 use crate::store::placement::NodeId;
+use crate::store::storage::key_locks::WriteGuard;
 use crate::sys::Instant;
 
 /// Writes of one key in progress.

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::StoreLimits;
-use super::once::recent_writes::{RecentWrite, WriteId, WriteIds, WriteOutcome};
-use super::placement::{Key, NodeId, Placement};
-use super::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
-use super::table::{Cursor, Page, STRIPES, stripe_of};
-use super::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
-use super::versions::{Entry, Value, is_valid};
-use super::writing::key_writes::{Condition, PendingWrite, WriteReply, WriteRequest};
 use crate::diststore as wire;
 use crate::location::Location;
 use crate::locator;
+use crate::store::copies::key_writes::{Condition, PendingWrite, WriteReply, WriteRequest};
+use crate::store::limits::StoreLimits;
+use crate::store::once::recent_writes::{RecentWrite, WriteId, WriteIds, WriteOutcome};
+use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
+use crate::store::table::{Cursor, Page, STRIPES, stripe_of};
+use crate::store::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
+use crate::store::versions::{Entry, Value, is_valid};
 use crate::sys::Instant;
 
 /// By how much a sender's idea of this node's clock may be ahead of it.

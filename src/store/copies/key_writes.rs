@@ -11,10 +11,10 @@
 
 use std::sync::Arc;
 
-use crate::store::copies::unfinished::UnfinishedCopy;
 use crate::store::once::recent_writes::{WriteId, WriteOutcome};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
+use crate::store::storage::unfinished_copies::UnfinishedCopy;
 use crate::store::types::Refusal;
 use crate::store::versions::{Entry, Value, undo_of};
 use crate::sys::Instant;

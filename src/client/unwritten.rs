@@ -3,15 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use super::topology::Target;
+use super::values::Mutation;
 use crate::error::{Error, message};
+use crate::store::copies::key_writes::{Condition, WriteRequest};
 use crate::store::once::recent_writes::{WriteId, WriteOutcome};
 use crate::store::placement::NodeId;
 use crate::store::types::{CLIENT_TIMEOUT, NOT_IN_TIME, expiry_of};
-use crate::store::writing::key_writes::{Condition, WriteRequest};
 use crate::sys::Instant;
-
-use super::topology::Target;
-use super::values::Mutation;
 
 /// Why not all of several writes were made.
 pub(crate) enum Unwritten {

@@ -12,19 +12,19 @@ use std::time::Duration;
 
 use log::{info, warn};
 
-use super::committer::{Disk, PATIENCE};
-use super::directory::{Directory, State};
-use super::row::{Change, Stored};
+use super::consensus::PromiseFile;
+use super::durable::committer::{Disk, PATIENCE};
+use super::durable::directory::{Directory, State};
+use super::durable::row::{Change, Stored};
+use super::placement::{Key, NodeId, Placement};
+use super::rebalance::{Absorb, DEFAULT_REPLICAS, LostKeys, Pull, Saved, Used};
+use super::store::Store;
+use super::table::{STRIPES, Table, bucket_of};
+use super::types::Refusal;
+use super::versions::{Entry, written_at};
 use crate::error::Error;
 use crate::location::Location;
 use crate::plural::counted;
-use crate::store::consensus::PromiseFile;
-use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::rebalance::{Absorb, DEFAULT_REPLICAS, LostKeys, Pull, Saved, Used};
-use crate::store::store::Store;
-use crate::store::table::{STRIPES, Table, bucket_of};
-use crate::store::types::Refusal;
-use crate::store::versions::{Entry, written_at};
 use crate::sys::Instant;
 
 /// How old a write may be so that its id is recovered, in milliseconds: attempts are not repeated for

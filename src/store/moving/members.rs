@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::consensus::{Sight, Standing};
-use super::placement::NodeId;
-use super::rebalance::{Authority, MemberSnapshot, Routing};
 use crate::membership::Status;
 use crate::node::Node;
+use crate::store::consensus::{Sight, Standing};
+use crate::store::placement::NodeId;
+use crate::store::rebalance::{Authority, MemberSnapshot, Routing};
 
 /// The processes that take part, as gossip knows them.
-pub(super) fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
+pub(crate) fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     let snapshot = node.snapshot();
     let members = MemberSnapshot {
         me: NodeId::from(&snapshot.own),
@@ -25,7 +25,7 @@ pub(super) fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
 }
 
 /// The processes that take part, as the members have agreed. A process without a seat knows only itself.
-pub(super) fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
+pub(crate) fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
     let Standing {
         me, configuration, ..
     } = standing;
@@ -51,7 +51,7 @@ pub(super) fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
 }
 
 /// What the consensus is told of gossip and of a store with that snapshot, which `may_act` by it or not.
-pub(super) fn sight(node: &Node, routing: &Routing, may_act: bool) -> Sight {
+pub(crate) fn sight(node: &Node, routing: &Routing, may_act: bool) -> Sight {
     let snapshot = node.snapshot();
     let placement = || routing.current().members().cloned().collect();
     Sight {
@@ -69,7 +69,7 @@ pub(super) fn sight(node: &Node, routing: &Routing, may_act: bool) -> Sight {
 }
 
 /// Is a decision due, because the placement has other nodes than the ring?
-pub(super) fn is_decision_due(node: &Node, routing: &Routing) -> bool {
+pub(crate) fn is_decision_due(node: &Node, routing: &Routing) -> bool {
     let placed = routing.current().members().map(|node| &node.location);
     routing.is_agreed() && !placed.eq(node.snapshot().live.iter().map(|member| &member.location))
 }

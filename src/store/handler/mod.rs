@@ -1,5 +1,7 @@
 //! `StoreHandler`: the store as a service, extended from the locator as a user's would be.
 
+pub(super) mod fast_path;
+pub(super) mod monitoring;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,13 +9,7 @@ use std::time::Duration;
 
 use log::{debug, info, warn};
 
-use super::members::is_decision_due;
-use super::placement::{Key, NodeId};
-use super::rebalance::{Phase, Pull, RebalanceStatus};
-use super::store::Store;
-use super::visible::VisibleStore;
-use super::wire::{NOT_AN_OWNER, members, refused, to_read_result, to_requests};
-use super::writing::key_writes::{WriteReply, WriteRequest};
+use self::monitoring::VisibleStore;
 use crate::diststore::{self as wire, StoreSyncClient, StoreSyncHandler, TStoreSyncClient};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
@@ -24,6 +20,12 @@ use crate::membership::{Event, EventKind};
 use crate::node::Node;
 use crate::plural::counted;
 use crate::rpc::dispatch::FastPath;
+use crate::store::copies::key_writes::{WriteReply, WriteRequest};
+use crate::store::moving::members::is_decision_due;
+use crate::store::placement::{Key, NodeId};
+use crate::store::rebalance::{Phase, Pull, RebalanceStatus};
+use crate::store::store::Store;
+use crate::store::wire::{NOT_AN_OWNER, members, refused, to_read_result, to_requests};
 use crate::sys::{Instant, thread};
 
 /// The service type of a store. It also names the protocol between nodes, whose number is 1.

@@ -11,9 +11,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::store::Store;
 use crate::error::Error;
 use crate::location::Location;
+use crate::store::store::Store;
 use crate::sys::Instant;
 
 /// A call without a reply for so long is slow.
@@ -27,7 +27,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Store {
     /// The watchdog's thread, until the store stops.
-    pub(super) fn watch_loop(&self) {
+    pub(crate) fn watch_loop(&self) {
         let mut reported: BTreeMap<Location, Instant> = BTreeMap::new();
         let mut cut_links: BTreeSet<Location> = BTreeSet::new();
         while !self.is_stopped() {

@@ -1,9 +1,9 @@
 //! Keeping copies of the writes that other nodes execute as primaries.
 
-use super::unfinished::{Copies, UnfinishedCopy};
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
 use crate::store::durable::row::Change;
 use crate::store::placement::{Key, NodeId};
+use crate::store::storage::unfinished_copies::{Copies, UnfinishedCopy};
 use crate::store::store::Store;
 use crate::store::table::Applied;
 use crate::store::wire::{from_copy, to_read_result};

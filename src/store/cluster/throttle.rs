@@ -1,7 +1,8 @@
 //! `Throttle`: is this node busy with clients? Then keys are copied slowly, because a
 //! rebalance that uses the whole machine would slow every client down.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::sys::{Instant, Mutex, processor_time, thread};
@@ -19,13 +20,13 @@ const PAUSE_PER_WORK: u32 = 30;
 
 /// Pauses after a page before which this thread had worked so much, while clients keep nodes busy.
 /// Time in which it waited does not count: on a busy host that is most of the time of a page.
-pub(super) fn yield_to_clients(before: Duration) {
+pub(crate) fn yield_to_clients(before: Duration) {
     thread::sleep(processor_time().saturating_sub(before) * PAUSE_PER_WORK);
 }
 
 /// Counts the calls of clients, made to this node or forwarded by another.
 #[derive(Default)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     calls: AtomicU64,
     /// Held briefly. Not taken by requests.
     last: Mutex<Option<Window>>,

@@ -1,0 +1,4 @@
+//! The other nodes.
+
+pub(super) mod throttle;
+pub(super) mod watchdog;

@@ -1,0 +1,3 @@
+//! The latest entry of a key.
+
+pub(super) mod forwarder;
