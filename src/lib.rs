@@ -29,45 +29,37 @@
 //!
 //! # The life of a `fetch`
 //!
-//! A client calls `fetch` at a node that does not hold the key. Each step names its file.
+//! A client calls `fetch` at a node that does not hold the key. Paths are in `store/`, but for `rpc/`.
 //!
-//! 1. `rpc/dispatch.rs`: the connection's thread waits for the call. `rpc/message.rs` limits
-//!    its size and time, over TCP or TLS (`rpc/stream.rs`).
-//! 2. `store/fast_path.rs` recognizes a complete `fetch` in the buffer and decodes it. Any other
-//!    call goes to the generated code and `store/handler.rs`.
-//! 3. `store/reading/read.rs` loads the current routing snapshot
-//!    (`store/rebalance/routing.rs`). It names the placement that reads use: the current one
-//!    at rest; during a rebalance the one before, where all keys still are.
-//! 4. `store/placement.rs` computes the key's point, the first four bytes of its md5, and its
-//!    owners: the first nodes past the point on the ring (`hash_ring.rs`), of distinct zones if they
-//!    have any. If this node were the first, its table (`store/table.rs`) would answer.
-//! 5. `store/reading/forwarder.rs` asks the first owner. `rpc/batcher.rs` sends the request at once or,
-//!    while a call is in flight, together with those of other threads, over a kept connection
-//!    (`rpc/pool.rs`).
-//! 6. The owner takes the same steps 1 to 3, checks that it may answer for that placement, and
-//!    answers from its table. If what it has is the copy of a write that is not finished, it
-//!    waits for the end of that (`store/copies/unfinished.rs`). Another owner is asked only when
-//!    the first one is known to be gone. Only beside nodes of the original is the one that the
-//!    key belongs to asked too (`store/legacy/calls.rs`).
+//! 1. The connection's thread reads the call (`rpc/dispatch.rs`). `handler/fast_path.rs` takes a `fetch`
+//!    that is complete. Other calls go through the generated code to `handler/methods.rs`.
+//! 2. `reading/fetch.rs` asks `splits/refusals.rs` whether this node may answer.
+//! 3. The routing snapshot (`cluster/view.rs`, `rebalance/routing.rs`) names the placement that reads use:
+//!    during a rebalance the one before, where all keys still are. `placement.rs` finds the key's owners in
+//!    it, by the first four bytes of its md5.
+//! 4. `lookup/forwarder.rs` asks the first owner, together with other reads for that node (`rpc/batcher.rs`).
+//!    The next owner answers only when both nodes know that the first one is gone.
+//! 5. The owner reads its table (`lookup/mod.rs`). If that has the copy of a write that is not finished, it
+//!    waits for the end of the write. A node that has just joined, or is isolated, refuses instead.
+//! 6. A value that has expired is deleted first (`writing/expiry.rs`). A key is not called missing while
+//!    it may be on the other side of a split.
 //!
 //! # The life of a `write`
 //!
-//! 1. `rpc/dispatch.rs` offers the call to `store/fast_path.rs`, which takes a responder
-//!    (`rpc/responder.rs`): whichever thread knows the result later sends the reply. The connection's
-//!    thread waits for the next call. Other calls that write go to `store/handler.rs`, which waits.
-//! 2. `store/writing/write.rs` gives the write an id (`store/once/recent_writes.rs`) and looks up the key's
-//!    primary in the routing snapshot (`store/rebalance/routing.rs`, `store/placement.rs`,
-//!    `hash_ring.rs`). `store/writing/forwarder.rs` brings it there together with other writes
-//!    (`rpc/batcher.rs`), also if this node is the primary. `store/writing/retrier.rs` repeats what got
-//!    no result.
-//! 3. At the primary, `store/writing/primary.rs` takes over: `store/writing/locks.rs` locks the key, a write
-//!    that is known by its id is answered, `store/reading/read.rs` reads the latest version, and
-//!    `store/writing/key_writes.rs` makes a larger one. `store/limits.rs` checks the room.
-//! 4. `store/writing/replicator.rs` sends copies to all owners in all placements of the list, in one call to
-//!    each (`rpc/fanout.rs`). Each owner applies them to its table (`store/table.rs`) and does not
-//!    show them yet.
-//! 5. When all owners have it, the primary applies the write and acknowledges it. What an owner
-//!    holds up goes on in `store/copies/finisher.rs`.
+//! 1. `writing/writer.rs` gives the write an id, unless its client did, and a deadline (`request.rs`). It
+//!    sends the write to the key's primary (`writing/forwarder.rs`), and again until there is a result. The
+//!    deadline is by the primary's clock, so a delayed request does not start after its sender has given up.
+//! 2. `writing/primary.rs` locks the key. A write that is known by its id gets its first result again
+//!    (`once/duplicates.rs`). Otherwise the primary looks up the latest entry, checks the condition, and
+//!    assigns a larger version. A deletion writes a tombstone. The write is refused if this node has no room
+//!    (`storage/mod.rs`), or another owner has none (`copies/full_disks.rs`).
+//! 3. `copies/coordinator.rs` sends copies to the owners in *every* placement of the list. An owner keeps
+//!    its copy and does not show it yet (`copies/receiver.rs`). If the owner has a placement that the primary
+//!    does not know, the two exchange their members, and the owners in that placement get copies too.
+//! 4. When all owners have it, the primary applies the write and acknowledges it. With its next copies it
+//!    tells the owners which writes are finished.
+//! 5. If an owner does not reply, the write goes on until that owner is declared down, or is undone at its
+//!    deadline (`copies/stalled_writes.rs`). If the primary dies, the owners finish it (`copies/replay.rs`).
 //!
 //! # Map
 //!
@@ -83,14 +75,14 @@
 //! | `parallel` | several calls at the same time |
 //! | [`plural`] | numbers with their nouns |
 //! | [`membership`] | pure: who is a member, decided without sockets, clocks or threads |
-//! | `retry` | pauses with jitter |
+//! | `retry`, `batches` | how calls are repeated, and how items are divided into messages |
 //! | [`rpc`] | sockets: the server, TLS, the four forms of calls to other nodes |
 //! | [`endpoint`] | a claimed port and the advertised address |
 //! | [`discover`] | finding a peer on this host |
 //! | [`node`] | drives the membership, with one lock and a few threads |
 //! | [`http`] | what a node shows by HTTP: the page, metrics, health |
 //! | [`handler`] | what users extend, and `serve` |
-//! | [`store`] | diststore: the table, the placement and the rebalance that decide; reads, writes and threads around them |
+//! | [`store`] | diststore: its page has a table of the parts |
 //! | [`client`] | clients of a store |
 //! | [`bulk`] | files of pairs, into a store and out of it |
 //! | [`status`] | a network and a store at a glance |
@@ -110,6 +102,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
+mod batches;
 pub mod bulk;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod cli;

@@ -1,11 +1,31 @@
-//! Pauses between retries, with jitter, so that callers that failed together do not retry
-//! together; and retries of what needs a name to resolve.
+//! Repeating calls: the one loop of nodes and clients, and pauses with jitter, so that callers that failed
+//! together do not retry together.
 
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::membership::Rng;
 use crate::sys::{Instant, random_bits, thread};
+
+/// Gets results for `count` items. `attempt` tries those that have none yet. `pause` is told whether that
+/// has brought any, waits before the next attempt, and returns false to give up.
+///
+/// # Errors
+/// The first one of an attempt.
+pub(crate) fn until_done<T, E>(
+    count: usize,
+    mut attempt: impl FnMut(&mut [Option<T>]) -> Result<(), E>,
+    mut pause: impl FnMut(bool) -> bool,
+) -> Result<Vec<Option<T>>, E> {
+    let (mut results, mut done): (Vec<Option<T>>, _) = ((0..count).map(|_| None).collect(), 0);
+    loop {
+        attempt(&mut results)?;
+        let before = std::mem::replace(&mut done, results.iter().flatten().count());
+        if done == count || !pause(done > before) {
+            return Ok(results);
+        }
+    }
+}
 
 /// A pause between half of `base` and one and a half times `base`.
 pub fn jittered(base: Duration) -> Duration {

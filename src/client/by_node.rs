@@ -3,9 +3,12 @@
 use std::cell::Cell;
 
 use crate::diststore::{TStoreSyncClient, Write};
+use crate::error::Error;
 use crate::location::Location;
-use crate::store::copies::key_writes::{WriteReply, WriteRequest};
+use crate::rpc::dialer::{Dialer, Timeouts};
+use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;
+use crate::store::request::{WriteReply, WriteRequest};
 use crate::store::types::Client;
 use crate::store::wire::from_request;
 use crate::store::writing::primary_clocks::PrimaryClocks;
@@ -14,18 +17,42 @@ use crate::sys::Instant;
 /// Stands for the process that is at a location, whatever its generation.
 const ANY_GENERATION: i64 = 0;
 
+/// A connection to any node. A write tells its start and its deadline by the node's clock, which starts
+/// with the node's process. So the clock belongs to the connection: the next one may lead to another process,
+/// to which an old write would seem new.
+pub(super) type NodeConnection = (Client, PrimaryClocks);
+
+/// A pool of such connections.
+pub(super) fn pool(dialer: Dialer, timeouts: Timeouts) -> Pool<NodeConnection> {
+    let connection = |input, output| (Client::new(input, output), PrimaryClocks::default());
+    Pool::new(dialer, connection, timeouts)
+}
+
 /// Makes one attempt for each of these writes, and sets `was_sent`. If that was set, they are retries.
-///
-/// A write tells its start and its deadline by the node's clock, which starts with the node's process.
-/// So `clock` must belong to this connection: the next one may lead to another process, to which an old
-/// write would seem new.
 pub(super) fn write(
-    (client, clock): (&mut Client, &PrimaryClocks),
+    pool: &Pool<NodeConnection>,
+    location: &Location,
+    requests: &[WriteRequest],
+    was_sent: &Cell<bool>,
+) -> Result<Vec<WriteReply>, Error> {
+    // By itself, because the pool repeats a call only if its connection has worked before.
+    pool.call(location, |connection| ask_clock(connection, location))?;
+    let was_tried = Cell::new(requests.iter().any(|request| request.is_retry));
+    let replies = pool.call(location, |connection| {
+        was_tried.set(was_tried.get() || was_sent.get());
+        send(connection, location, requests, was_sent)
+    });
+    replies.map_err(|e| e.of_attempt(was_tried.get()))
+}
+
+fn send(
+    connection: &mut NodeConnection,
     location: &Location,
     requests: &[WriteRequest],
     was_sent: &Cell<bool>,
 ) -> thrift::Result<Vec<WriteReply>> {
-    let node = ask_clock((client, clock), location)?;
+    let node = ask_clock(connection, location)?;
+    let (client, clock) = connection;
     let (now, was_sent) = (Instant::now(), was_sent.replace(true));
     // What is known now is not too old. Otherwise the write would come too late.
     let time = |time| clock.time(&node, time, now).unwrap_or(0);
@@ -38,10 +65,7 @@ pub(super) fn write(
 }
 
 /// Asks the node for its clock, unless that is known. Returns by which name `clock` has it.
-pub(super) fn ask_clock(
-    (client, clock): (&mut Client, &PrimaryClocks),
-    location: &Location,
-) -> thrift::Result<NodeId> {
+fn ask_clock((client, clock): &mut NodeConnection, location: &Location) -> thrift::Result<NodeId> {
     let node = NodeId::new(location.clone(), ANY_GENERATION);
     if clock.is_needed(&node, Instant::now()) {
         let told = client.write_as_primary(Vec::new(), ANY_GENERATION)?.clock;

@@ -9,7 +9,6 @@ pub(crate) mod unwritten;
 mod values;
 
 use std::cell::Cell;
-use std::slice;
 use std::time::Duration;
 
 use log::debug;
@@ -21,12 +20,10 @@ use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
-use crate::store::copies::key_writes::{Condition, WriteReply, WriteRequest};
-use crate::store::once::recent_writes::{WriteIds, WriteOutcome};
-use crate::store::types::{CLIENT_TIMEOUT, Client, expiry_of, unix_millis};
+use crate::store::request::{Condition, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::refused;
-use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::{Instant, thread};
 
 pub use self::ring::RingClient;
@@ -52,8 +49,7 @@ pub struct StoreClient {
     /// The index of the one that is called.
     called: Cell<usize>,
     dialer: Dialer,
-    /// Each connection has the clock of its node.
-    pool: Pool<(Client, PrimaryClocks)>,
+    pool: Pool<by_node::NodeConnection>,
     ids: WriteIds,
     /// The nodes do not know the acknowledged methods.
     is_legacy: Cell<bool>,
@@ -68,11 +64,10 @@ impl StoreClient {
     /// A client that calls the first of `nodes`, of which there is at least one. Connects by
     /// `dialer`, which may have an identity. Makes no call yet.
     pub fn of(dialer: Dialer, nodes: Vec<Location>) -> StoreClient {
-        let connection = |input, output| (Client::new(input, output), PrimaryClocks::default());
         StoreClient {
             nodes,
             called: Cell::new(0),
-            pool: Pool::new(dialer.clone(), connection, TIMEOUTS),
+            pool: by_node::pool(dialer.clone(), TIMEOUTS),
             dialer,
             ids: WriteIds::default(),
             is_legacy: Cell::new(false),
@@ -194,52 +189,19 @@ impl StoreClient {
         value: Option<Value>,
         if_version: Option<i64>,
     ) -> Result<WriteOutcome, Error> {
-        let started = Instant::now();
         // With several nodes, some is left for another one.
         let time = match self.nodes.len() {
             1 => TIMEOUTS.reply,
             _ => CLIENT_TIMEOUT,
         };
-        let request = WriteRequest {
-            expires: expiry_of(value.as_ref()),
-            key: key.to_vec(),
-            value,
-            id: self.ids.next(),
-            is_retry: false,
-            started,
-            deadline: started + time,
-            condition: if_version.map(Condition::Version),
-        };
-        let is_retry = Cell::new(false);
-        self.at_any(|node| self.write_at(node, &request, &is_retry))
-    }
-
-    fn write_at(
-        &self,
-        location: &Location,
-        request: &WriteRequest,
-        is_retry: &Cell<bool>,
-    ) -> Result<WriteOutcome, Error> {
-        // By itself, because the pool repeats a call only if its connection has worked before.
-        self.pool.call(location, |(client, clock)| {
-            by_node::ask_clock((client, clock), location)
-        })?;
-        let was_tried = Cell::new(false);
-        let written = self.pool.call(location, |(client, clock)| {
-            was_tried.set(is_retry.get());
-            by_node::write(
-                (client, clock),
-                location,
-                slice::from_ref(request),
-                is_retry,
-            )
-        });
-        let why = match written.map_err(|e| e.of_attempt(was_tried.get()))?.pop() {
-            Some(WriteReply::Done(outcome)) => return Ok(outcome),
-            Some(WriteReply::Refused(why)) => why,
-            _ => "a write without its result".into(),
-        };
-        Err(Error::Remote(location.clone(), refused(why)))
+        let mut request = WriteRequest::new((key.to_vec(), value), self.ids.next(), time);
+        request.condition = if_version.map(Condition::Version);
+        let (requests, was_sent) = ([request], Cell::new(false));
+        let mut replies =
+            self.at_any(|node| by_node::write(&self.pool, node, &requests, &was_sent))?;
+        let result = replies.pop().and_then(WriteReply::into_result);
+        let result = result.unwrap_or_else(|| Err("a write without its result".into()));
+        result.map_err(|why| Error::Remote(self.node().clone(), refused(why)))
     }
 
     /// The owner of `key` on the ring.

@@ -15,23 +15,22 @@ use std::time::Duration;
 use super::by_node;
 use super::router::Router;
 use super::topology::{Access, Target};
-use super::unwritten::{Late, OpenWrite, Unwritten, WriteResults, existed};
+use super::unwritten::{Late, Unwritten, WriteResults, existed};
 use super::values::{Conditional, Versioned, check_size};
 use crate::diststore::{KeyPage, KeyRange, ReadResult, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
-use crate::store::copies::key_writes::{Condition, WriteReply, WriteRequest};
-use crate::store::once::recent_writes::{WriteIds, WriteOutcome};
+use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, Placement};
 use crate::store::reading::list::list;
 use crate::store::reading::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
-use crate::store::types::{Client, unix_millis};
+use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::wire::refused;
-use crate::store::writing::forwarder::{ForwardedWrite, WriteForwarder};
-use crate::store::writing::primary_clocks::PrimaryClocks;
+use crate::store::writing::forwarder::WriteForwarder;
 use crate::sys::{Instant, Mutex};
 
 pub use super::values::Mutation;
@@ -67,9 +66,10 @@ impl RingClient {
         let router = Arc::new(Router::connect(dialer.clone(), peer)?);
         let failed = router.clone();
         let on_failed = move |node: &Location, error: &Error| failed.mark_failed(node, error);
+        let primaries = Arc::new(Pool::new(dialer.clone(), split_client, PRIMARY_TIMEOUTS));
         Ok(RingClient {
-            reads: router.clone().reader(dialer.clone()),
-            writes: WriteForwarder::new(&dialer, on_failed, |_, _, _| None),
+            reads: router.clone().reader(dialer),
+            writes: WriteForwarder::new(primaries, on_failed, |_, _, _| None),
             router,
             ids: WriteIds::default(),
         })
@@ -201,9 +201,9 @@ impl RingClient {
                         .iter()
                         .map(|index| keys[*index].bytes.to_vec());
                     let keys: Vec<Vec<u8>> = keys.collect();
-                    let pool = self.router.pool(batch.target);
+
                     let read = |node: &mut Client| node.fetch_many(keys.clone());
-                    let results = pool.call(batch.target.location(), read)?;
+                    let results = self.router.call(batch.target, read)?;
                     Ok(results.into_iter().map(Some).collect())
                 })?;
         failure.map_or(Ok(()), Err)?;
@@ -254,20 +254,23 @@ impl RingClient {
         let keys: Vec<Key<'_>> = writes.iter().map(|(key, _)| *key).collect();
         let size = |index: usize| size_of(&writes[index]);
         let open = writes.iter().zip(self.ids.several());
-        let open = open.map(|(write, id)| OpenWrite::new(write, id, condition));
+        let open = open.map(|((key, value), id)| WriteRequest {
+            condition,
+            ..WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO)
+        });
         let open = Mutex::new(open.collect::<Vec<_>>());
         let (results, failure) =
             self.router
                 .retry_until_done(&keys, Access::Write, size, |batch| {
                     let mut open = open.lock();
                     let requests = batch.indexes.iter();
-                    let requests = requests.map(|index| open[*index].attempt(batch.target));
+                    let requests = requests.map(|index| attempt(&mut open[*index], batch.target));
                     let requests = requests.collect();
                     drop(open);
                     self.write_at(batch.target, requests)
                 })?;
         let open = open.into_inner().into_iter();
-        let until = open.map(|write| write.request.deadline).max();
+        let until = open.map(|write| write.deadline).max();
         Ok((results, until.unwrap_or_else(Instant::now), failure))
     }
 
@@ -278,36 +281,15 @@ impl RingClient {
         requests: Vec<WriteRequest>,
     ) -> Result<Vec<Option<Result<WriteOutcome, Error>>>, Error> {
         let replies = match target {
-            Target::Primary(primary) => {
-                let writes = requests.into_iter().map(|request| ForwardedWrite {
-                    primary: primary.clone(),
-                    request,
-                });
-                self.writes.send(writes.collect())
-            }
+            Target::Primary(_) => self.writes.send(requests),
             Target::Proxy(node) => {
-                let was_tried = Cell::new(requests.iter().any(|request| request.is_retry));
-                let was_sent = Cell::new(false);
-                let replies = self.router.pool(target).call(node, |client| {
-                    was_tried.set(was_tried.get() || was_sent.get());
-                    by_node::write(
-                        (client, &PrimaryClocks::default()),
-                        node,
-                        &requests,
-                        &was_sent,
-                    )
-                });
-                let replies = replies.map_err(|e| e.of_attempt(was_tried.get()))?;
+                let replies =
+                    by_node::write(&self.router.proxies, node, &requests, &Cell::new(false))?;
                 replies.into_iter().map(Some).collect()
             }
         };
-        let result = |reply| match reply {
-            Some(WriteReply::Done(outcome)) => Some(Ok(outcome)),
-            Some(WriteReply::Refused(why)) => {
-                Some(Err(Error::Remote(target.location().clone(), refused(why))))
-            }
-            Some(WriteReply::NotPrimary | WriteReply::Unfinished) | None => None,
-        };
+        let refusal = |why| Error::Remote(target.location().clone(), refused(why));
+        let result = |reply: Option<WriteReply>| Some(reply?.into_result()?.map_err(refusal));
         Ok(replies.into_iter().map(result).collect())
     }
 
@@ -362,6 +344,18 @@ impl Network for RingClient {
     ) -> Result<T, Error> {
         self.router.primaries.call(member, body)
     }
+}
+
+/// The next attempt of a write. Its time begins with the first one: many other writes may be before it.
+fn attempt(write: &mut WriteRequest, target: Target<'_>) -> WriteRequest {
+    if write.sent_to == SentTo::Nobody {
+        write.started = Instant::now();
+        write.deadline = write.started + CLIENT_TIMEOUT;
+    }
+    write.attempt(match target {
+        Target::Primary(primary) => SentTo::Primary(primary.clone()),
+        Target::Proxy(_) => SentTo::AnyNode,
+    })
 }
 
 fn size_of((key, value): &Mutation<'_>) -> usize {

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use log::debug;
 
+use super::by_node;
 use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE, Target, Topology};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::parallel::parallel_map;
-use crate::retry::jittered;
+use crate::retry::{jittered, until_done};
 use crate::rpc::batcher::{Batcher, Item};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
@@ -48,7 +49,7 @@ const PARALLEL: usize = 8;
 /// The connections to the nodes of a network, and what is known of the nodes.
 pub struct Router {
     pub primaries: Pool<Client>,
-    proxies: Pool<Client>,
+    pub proxies: Pool<by_node::NodeConnection>,
     known: Mutex<Known>,
 }
 
@@ -91,7 +92,7 @@ impl Router {
     pub fn connect(dialer: Dialer, peer: &Location) -> Result<Router, Error> {
         let router = Router {
             primaries: Pool::new(dialer.clone(), StoreSyncClient::new, PRIMARY_TIMEOUTS),
-            proxies: Pool::new(dialer, StoreSyncClient::new, PROXY_TIMEOUTS),
+            proxies: by_node::pool(dialer, PROXY_TIMEOUTS),
             known: Mutex::new(Known {
                 topology: Arc::new(Topology::unknown(peer.clone())),
                 stale_at: Instant::now(),
@@ -130,11 +131,15 @@ impl Router {
         Batcher::new(MAX_BATCH_SIZE, call)
     }
 
-    /// The connections for calls to `target`.
-    pub fn pool(&self, target: Target<'_>) -> &Pool<Client> {
+    /// Calls `target`.
+    pub fn call<T>(
+        &self,
+        target: Target<'_>,
+        body: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
         match target {
-            Target::Primary(_) => &self.primaries,
-            Target::Proxy(_) => &self.proxies,
+            Target::Primary(primary) => self.primaries.call(&primary.location, body),
+            Target::Proxy(node) => self.proxies.call(node, |(client, _)| body(client)),
         }
     }
 
@@ -161,18 +166,18 @@ impl Router {
         size: impl Fn(usize) -> usize,
         call: impl Fn(&KeyBatch<'_>) -> Result<Vec<Option<T>>, Error> + Sync,
     ) -> Result<(Vec<Option<T>>, Option<Error>), Error> {
-        let mut deadline = Instant::now() + CLIENT_TIMEOUT;
-        let mut results: Vec<Option<T>> = keys.iter().map(|_| None).collect();
-        loop {
+        let (mut deadline, mut failure) = (Instant::now() + CLIENT_TIMEOUT, None);
+        let attempt = |results: &mut [Option<T>]| {
             let topology = self.topology();
             let open = (0..keys.len()).filter(|index| results[*index].is_none());
             let batches = topology.batches(keys, open, access, &size, &self.failed());
-            let replies = parallel_map(&batches, PARALLEL, |batch| (batch, call(batch)));
-            let mut failure = None;
-            let mut has_progress = false;
-            for (batch, reply) in replies {
+            failure = None;
+            for (batch, reply) in parallel_map(&batches, PARALLEL, |batch| (batch, call(batch))) {
                 match reply {
-                    Ok(values) => has_progress |= record(&mut results, batch, values),
+                    Ok(values) => {
+                        let values = batch.indexes.iter().zip(values);
+                        values.for_each(|(index, value)| results[*index] = value);
+                    }
                     // A legacy node may be taken for a member until another node has called it.
                     Err(e) if e.is_unreachable() || e.is_unknown_method() => {
                         self.mark_failed(batch.target.location(), &e);
@@ -181,19 +186,22 @@ impl Router {
                     Err(e) => return Err(e),
                 }
             }
-            if results.iter().all(Option::is_some) {
-                return Ok((results, None));
-            }
+            Ok(())
+        };
+        let results = until_done(keys.len(), attempt, |has_progress| {
             if has_progress {
                 deadline = Instant::now() + CLIENT_TIMEOUT;
             } else if Instant::now() > deadline {
-                let failure = failure.unwrap_or_else(|| self.no_primary());
-                return Ok((results, Some(failure)));
+                return false;
             } else {
                 thread::sleep(jittered(RETRY_PAUSE));
                 self.known().stale_at = Instant::now();
             }
-        }
+            true
+        })?;
+        let is_late = results.iter().any(Option::is_none);
+        let failure = is_late.then(|| failure.unwrap_or_else(|| self.no_primary()));
+        Ok((results, failure))
     }
 
     /// The error when every node that was called is not the primary.
@@ -288,16 +296,6 @@ impl Router {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock()
     }
-}
-
-/// Stores the values for the keys of a batch. Returns whether there was any.
-fn record<T>(results: &mut [Option<T>], batch: &KeyBatch<'_>, values: Vec<Option<T>>) -> bool {
-    let mut has_value = false;
-    for (index, value) in batch.indexes.iter().zip(values) {
-        has_value |= value.is_some();
-        results[*index] = value;
-    }
-    has_value
 }
 
 #[cfg(test)]

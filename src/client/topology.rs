@@ -5,6 +5,7 @@
 //!
 //! [`Router`]: super::router::Router
 
+use crate::batches::{Batch, batches};
 use crate::diststore as wire;
 use crate::location::Location;
 use crate::membership::networks_fit;
@@ -59,17 +60,7 @@ impl<'a> Target<'a> {
 }
 
 /// The keys of one message, by their indexes among the keys of the call.
-pub struct KeyBatch<'a> {
-    pub target: Target<'a>,
-    pub indexes: Vec<usize>,
-    size: usize,
-}
-
-impl KeyBatch<'_> {
-    fn has_room(&self, size: usize) -> bool {
-        self.indexes.len() < MAX_BATCH_KEYS && self.size + size <= MAX_BATCH_SIZE
-    }
-}
+pub type KeyBatch<'a> = Batch<Target<'a>>;
 
 impl Topology {
     /// Only one node is known. It routes every call.
@@ -139,24 +130,11 @@ impl Topology {
         size: impl Fn(usize) -> usize,
         failed: &[Location],
     ) -> Vec<KeyBatch<'_>> {
-        let mut batches: Vec<KeyBatch<'_>> = Vec::new();
-        for index in indexes {
-            let target = self.target(keys[index], access, failed);
-            let size = size(index);
-            let mut latest_first = batches.iter_mut().rev();
-            match latest_first.find(|batch| batch.target == target && batch.has_room(size)) {
-                Some(batch) => {
-                    batch.indexes.push(index);
-                    batch.size += size;
-                }
-                None => batches.push(KeyBatch {
-                    target,
-                    indexes: vec![index],
-                    size,
-                }),
-            }
-        }
-        batches
+        let item = |index: usize| {
+            let size = size(index).max(MAX_BATCH_SIZE / MAX_BATCH_KEYS);
+            (self.target(keys[index], access, failed), index, size)
+        };
+        batches(indexes.map(item), MAX_BATCH_SIZE)
     }
 
     /// The primary of `key`, unless nodes route the calls.

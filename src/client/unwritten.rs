@@ -1,15 +1,10 @@
-//! `OpenWrite`: one of several writes of a client that has no result yet, and what is told of those that
-//! get none.
+//! `Unwritten`: what a client is told when not all of several writes were made.
 
 use std::collections::BTreeMap;
 
-use super::topology::Target;
-use super::values::Mutation;
 use crate::error::{Error, message};
-use crate::store::copies::key_writes::{Condition, WriteRequest};
-use crate::store::once::recent_writes::{WriteId, WriteOutcome};
-use crate::store::placement::NodeId;
-use crate::store::types::{CLIENT_TIMEOUT, NOT_IN_TIME, expiry_of};
+use crate::store::request::WriteOutcome;
+use crate::store::types::NOT_IN_TIME;
 use crate::sys::Instant;
 
 /// Why not all of several writes were made.
@@ -81,50 +76,5 @@ pub(super) fn existed(
             reason,
         })),
         (None, None) => Ok(BTreeMap::from_iter(has_value)),
-    }
-}
-
-/// A write without a result.
-pub(super) struct OpenWrite {
-    pub request: WriteRequest,
-    /// Where the last attempt was made: at a primary, or (None) at any node.
-    tried_at: Option<Option<NodeId>>,
-}
-
-impl OpenWrite {
-    pub fn new(
-        (key, value): &Mutation<'_>,
-        id: WriteId,
-        condition: Option<Condition>,
-    ) -> OpenWrite {
-        let now = Instant::now();
-        let request = WriteRequest {
-            expires: expiry_of(value.as_ref()),
-            key: key.bytes.to_vec(),
-            value: value.clone(),
-            id,
-            is_retry: false,
-            started: now,
-            deadline: now,
-            condition,
-        };
-        let tried_at = None;
-        OpenWrite { request, tried_at }
-    }
-
-    /// The request for an attempt at `target`. Only the process that got the last attempt knows
-    /// what became of it. The time of a write begins with its first attempt: many others may be before it.
-    pub fn attempt(&mut self, target: Target<'_>) -> WriteRequest {
-        let at = match target {
-            Target::Primary(primary) => Some(primary.clone()),
-            Target::Proxy(_) => None,
-        };
-        let before = self.tried_at.replace(at.clone());
-        if before.is_none() {
-            self.request.started = Instant::now();
-            self.request.deadline = self.request.started + CLIENT_TIMEOUT;
-        }
-        self.request.is_retry |= before.is_some_and(|before| at.is_none() || before != at);
-        self.request.clone()
     }
 }

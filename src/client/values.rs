@@ -3,8 +3,8 @@
 use crate::diststore::ReadResult;
 use crate::error::Error;
 use crate::store::limits::StoreLimits;
-use crate::store::once::recent_writes::WriteOutcome;
 use crate::store::placement::Key;
+use crate::store::request::WriteOutcome;
 use crate::store::versions::Value;
 
 /// What to write: a key with its value, or without a value to delete it.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::versions::Value;
 use crate::diststore::StoreSyncClient;
 use crate::rpc::dialer::{Input, Output, Timeouts};
 use crate::rpc::fanout::{EmptyInput, SinkOutput, SplitClient};
-use crate::store::versions::Value;
 use crate::sys::{Instant, unix_time};
 
 /// A client of another store.
@@ -39,6 +39,11 @@ pub(crate) const UNFINISHED: i64 = -2;
 /// How long a client's call is retried before it is refused. Longer than the time to declare
 /// a silent node down.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The deadline of a client's call that starts now.
+pub(super) fn call_deadline() -> Instant {
+    Instant::now() + CALL_TIMEOUT
+}
 
 /// How long a client that knows the ring retries a call. Longer than a node does.
 pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -11,6 +11,7 @@ mod command_line;
 mod files;
 mod first_hour;
 mod json_schema;
+mod layers;
 mod mistakes;
 mod output;
 mod page;

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use log::{debug, info, warn};
 
+use super::agreement::Agreement;
 use super::configuration::Stamp;
 use super::core::Core;
 use super::file::PromiseFile;
@@ -56,16 +56,14 @@ pub trait Host: Send + Sync {
 /// One node's part in the consensus of its store.
 pub struct Consensus {
     node: Node,
-    host: Box<dyn Host>,
+    host: Arc<dyn Host>,
     stopped: Shutdown,
     calls: Pool<Client>,
-    /// The zero of the core's clock.
-    started: Instant,
     state: Mutex<State>,
     /// Notified when there is news for other nodes.
     changed: Condvar,
     /// Replaced under the lock.
-    standing: ArcSwapOption<Standing>,
+    agreement: Arc<Agreement>,
 }
 
 #[derive(Default)]
@@ -85,17 +83,22 @@ struct State {
 
 impl Consensus {
     /// That of `node`. It runs from [`begin`](Consensus::begin) until it is `stopped`.
-    pub fn new(node: Node, host: Box<dyn Host>, stopped: Shutdown) -> Consensus {
-        Consensus {
+    pub fn new(
+        node: Node,
+        agreement: Arc<Agreement>,
+        host: Arc<dyn Host>,
+        stopped: Shutdown,
+    ) -> Arc<Consensus> {
+        Arc::new(Consensus {
             calls: Pool::new(node.dialer().clone(), StoreSyncClient::new, PEER_TIMEOUTS),
             node,
             host,
             stopped,
-            started: Instant::now(),
+
             state: Mutex::default(),
             changed: Condvar::new(),
-            standing: ArcSwapOption::empty(),
-        }
+            agreement,
+        })
     }
 
     /// Keeps promises in this file. If it `is_forced`, members that are missing at the start are declared gone.
@@ -116,30 +119,14 @@ impl Consensus {
                 voter: random_bits() as u64,
                 ..Promises::default()
             });
-        state.core = Some(Core::new(self.now(), me, state.file.is_some(), promises));
+        state.core = Some(Core::new(
+            self.agreement.now(),
+            me,
+            state.file.is_some(),
+            promises,
+        ));
         drop(state);
         self.tick();
-    }
-
-    /// What the store acts on. None while it follows gossip. Never blocks.
-    pub fn standing(&self) -> Option<Arc<Standing>> {
-        self.standing.load_full()
-    }
-
-    /// May this process serve as `me` now? Never blocks.
-    pub fn has_lease(&self, me: &NodeId) -> bool {
-        let standing = self.standing.load();
-        standing
-            .as_ref()
-            .is_some_and(|it| it.me.generation == me.generation && self.now() < it.lease_until)
-    }
-
-    /// The members out of reach, if this node has stopped for lack of them. Never blocks.
-    pub fn awaited(&self) -> Vec<Location> {
-        self.standing
-            .load()
-            .as_ref()
-            .map_or_else(Vec::new, |it| it.awaited.clone())
     }
 
     /// Replies to another node.
@@ -167,7 +154,7 @@ impl Consensus {
 
     /// Ticks and calls the other nodes until it is stopped.
     pub fn run(&self) {
-        let forced_at = self.now() + SILENCE_MS;
+        let forced_at = self.agreement.now() + SILENCE_MS;
         thread::scope(|scope| {
             let mut callers = BTreeMap::new();
             while !self.stopped.is_requested() {
@@ -175,7 +162,9 @@ impl Consensus {
                     self.stopped.wait_for(INTERVAL);
                     continue;
                 };
-                if self.now() >= forced_at && std::mem::take(&mut self.state.lock().is_forced) {
+                if self.agreement.now() >= forced_at
+                    && std::mem::take(&mut self.state.lock().is_forced)
+                {
                     targets
                         .iter()
                         .for_each(|target| _ = self.declare_gone(target));
@@ -208,7 +197,7 @@ impl Consensus {
     pub fn say_goodbye(&self) {
         let deadline = Instant::now() + GOODBYE_TIMEOUT;
         self.step(|core, _| core.say_goodbye());
-        let Some(before) = self.standing() else {
+        let Some(before) = self.agreement.standing() else {
             return;
         };
         let members = before
@@ -223,15 +212,11 @@ impl Consensus {
         };
         parallel_map(&others, PARALLEL, |to| {
             self.exchange(to);
-            while self.standing().is_some_and(must_vote) {
+            while self.agreement.standing().is_some_and(must_vote) {
                 thread::sleep(TICK / 5);
                 self.exchange(to);
             }
         });
-    }
-
-    fn now(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
     }
 
     /// Returns the nodes to call. None unless splits stop the store.
@@ -299,7 +284,7 @@ impl Consensus {
     fn step<T>(&self, decide: impl FnOnce(&mut Core, u64) -> T) -> Option<T> {
         let network = self.node.network();
         let mut guard = self.state.lock();
-        let (state, now) = (&mut *guard, self.now());
+        let (state, now) = (&mut *guard, self.agreement.now());
         let core = state.core.as_mut().filter(|_| state.is_wanted)?;
         let decided = decide(core, now);
         if let Some(file) = &mut state.file
@@ -315,7 +300,7 @@ impl Consensus {
             state.report = Some(report);
             self.changed.notify_all();
         }
-        let before = self.standing.swap(standing.clone());
+        let before = self.agreement.replace(standing.clone());
         drop(guard);
         if !self.stopped.is_requested() {
             self.tell(before.as_deref(), standing.as_deref());

@@ -39,8 +39,9 @@
 //! would replace `synod`, the smallest part. Leases, identities, networks of one and two nodes and the
 //! operator's override would remain.
 //!
-//! Only `driver` and `file` know threads, clocks, sockets or disks.
+//! Only `driver`, `agreement` and `file` know threads, clocks, sockets or disks.
 
+mod agreement;
 mod configuration;
 mod core;
 mod driver;
@@ -54,6 +55,7 @@ mod synod;
 mod wire;
 
 pub use self::core::Core;
+pub(super) use agreement::Agreement;
 pub use configuration::{Configuration, Fate, Fates, Seat, Stamp, Voter};
 pub(super) use driver::{Consensus, Host, waits_for};
 pub(super) use file::PromiseFile;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use arc_swap::ArcSwap;
 
 use crate::diststore::TStoreSyncClient;
-use crate::rpc::pool::Pool;
+use crate::store::cluster::peers::Peers;
 use crate::store::durable::committer::IS_FULL;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Routing;
-use crate::store::types::{Client, Refusal};
+use crate::store::types::Refusal;
 
 /// Members with full disks, and what each has said. Requests read them without a lock.
 #[derive(Default)]
@@ -36,9 +36,9 @@ impl FullOwners {
     }
 
     /// Asks each whether its disk is still full, and forgets it otherwise. Blocks for these calls.
-    pub fn refresh(&self, peers: &Pool<Client>) {
+    pub fn refresh(&self, peers: &Peers) {
         for owner in self.0.load_full().keys() {
-            let stats = peers.call(&owner.location, |client| client.stats(false));
+            let stats = peers.ask(&owner.location, |client| client.stats(false));
             self.set(
                 owner,
                 stats.ok().and_then(|stats| stats.full_disk).as_deref(),

@@ -1,33 +1,27 @@
-//! `KeyWrites`: what one process brings to all owners of one key: writes as the key's primary,
-//! the undo of writes that were given up, or a copy that a process left unfinished that is gone.
+//! `KeyWrites`: the writes of one key that are on their way to its owners. It decides, and makes no call.
 //!
-//! It decides; `primary` sends the copies. A write takes effect when the primary
-//! applies it to its own table, which it does when all other owners have it. A write that
-//! cannot get that far is *given up*: the primary restores what the key had before, by an entry
-//! with a larger version, which goes to the owners like any other. So a refused write never
-//! takes effect, not even when its copies survive the primary. While a rebalance lets two
-//! processes write one key as its primary, a write is not undone: its caller is told that it
-//! may take effect, and it does.
+//! They are in one of three stages:
+//!
+//! * **Writing.** This process is the primary. The writes take effect when all owners have them.
+//! * **Undoing.** They were given up. The value from before goes to the owners with a larger version. So
+//!   a refused write never takes effect, not even if its copies survive the primary.
+//! * **Replaying.** The primary is gone. This process sends the copy that it got to the other owners.
+//!
+//! While keys move, two processes may write one key. An undo could then replace the write of the other
+//! one. So the write goes on instead, and its caller is told that it may take effect.
 
 use std::sync::Arc;
 
-use crate::store::once::recent_writes::{WriteId, WriteOutcome};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
+use crate::store::request::{PendingWrite, WriteId, WriteOutcome};
 use crate::store::storage::unfinished_copies::UnfinishedCopy;
 use crate::store::types::Refusal;
-use crate::store::versions::{Entry, Value, undo_of};
-use crate::sys::Instant;
+use crate::store::versions::{Entry, undo_of};
 
 /// Why a conditional write is given up.
 const OVERTAKEN: &str = "the key was written by another node at the same time, while keys move: \
                          read it and try again";
-
-/// Why a write is refused beside nodes of the original.
-const NO_VERSIONS: &str = "there are nodes of the original, whose puts have no versions: a write \
-                           cannot depend on one";
-const NO_EXPIRY: &str = "there are nodes of the original, which keep a value until it is deleted: \
-                         it cannot expire";
 
 /// Writes of one key that go to its owners together.
 #[derive(Debug)]
@@ -48,21 +42,6 @@ pub struct KeyWrites {
     kept_by: Vec<NodeId>,
 }
 
-/// One write.
-#[derive(Debug, Clone)]
-pub struct PendingWrite {
-    /// Its id. None only for a replay of an entry whose write is not known.
-    pub id: Option<WriteId>,
-    /// Its number among the writes of this process.
-    pub sequence: i64,
-    /// What the owners get.
-    pub entry: Entry,
-    /// What its caller gets.
-    pub outcome: WriteOutcome,
-    /// An owner must keep it whether it has room or not.
-    pub must_keep: bool,
-}
-
 /// What is being done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
@@ -74,142 +53,25 @@ enum Stage {
     Replaying,
 }
 
-/// What a request wants to write.
-#[derive(Debug, Clone)]
-pub struct WriteRequest {
-    /// The key.
-    pub key: Vec<u8>,
-    /// The value. None deletes the key.
-    pub value: Option<Value>,
-    /// The same in every attempt.
-    pub id: WriteId,
-    /// An earlier attempt, which another process got, may have had effect.
-    pub is_retry: bool,
-    /// When the first attempt started, or before.
-    pub started: Instant,
-    /// The write must not start later. One that is not finished then is given up.
-    pub deadline: Instant,
-    /// Nothing is written unless it is met.
-    pub condition: Option<Condition>,
-    /// When the value expires. The primary gives the value that time, as the network counts it.
-    pub expires: Option<Instant>,
-}
-
-impl WriteRequest {
-    /// The milliseconds until the value expires, if it does: at least 1.
-    pub fn ttl(&self) -> Option<i64> {
-        let left = self.expires?.saturating_duration_since(Instant::now());
-        Some(
-            i64::try_from(left.as_micros().div_ceil(1_000))
-                .unwrap_or(i64::MAX)
-                .max(1),
-        )
-    }
-
-    /// Does its result depend on what the key has? A deletion tells whether there was a value.
-    pub fn depends_on_value(&self) -> bool {
-        self.value.is_none() || self.condition.is_some()
-    }
-
-    /// Why it is refused beside nodes of the original, if it is.
-    pub fn refusal_if_mixed(&self) -> Option<&'static str> {
-        match self.condition {
-            _ if self.expires.is_some() => Some(NO_EXPIRY),
-            // An expired value is deleted there too.
-            Some(Condition::Version(0)) if self.value.is_none() => None,
-            Some(Condition::Version(_)) => Some(NO_VERSIONS),
-            Some(Condition::Unchanged(_)) | None => None,
-        }
-    }
-}
-
-/// On what a write depends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
-    /// A client's: the key has this version; 0: it has no value. A tombstone counts as no value.
-    Version(i64),
-    /// That of a copy from a legacy node: nothing has been written since this version.
-    Unchanged(i64),
-}
-
-impl Condition {
-    /// The outcome of a write if this is not met by what the key has at that time. None if it is
-    /// met. An expired value is none, but has its version until it is deleted or replaced.
-    ///
-    /// The version of an entry never returns, so only "no value" can be met after it was not.
-    pub fn unmet(self, held: Option<&Entry>, unix_millis: i64) -> Option<WriteOutcome> {
-        let version = held.map_or(0, |entry| entry.version);
-        let existed = held.is_some_and(|entry| !entry.is_tombstone());
-        let has_expired = held.is_some_and(|entry| entry.has_expired(unix_millis));
-        let is_met = match self {
-            Condition::Version(0) => !existed || has_expired,
-            Condition::Version(wanted) | Condition::Unchanged(wanted) => wanted == version,
-        };
-        (!is_met).then_some(WriteOutcome {
-            version: if existed { version } else { 0 },
-            existed,
-            is_undone: false,
-            is_unmet: true,
-        })
-    }
-}
-
-/// The reply of a primary to a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WriteReply {
-    /// It has taken effect.
-    Done(WriteOutcome),
-    /// The process is not the primary of the key, and did nothing.
-    NotPrimary,
-    /// It may be in progress: ask again with the same id.
-    Unfinished,
-    /// It has not taken effect and never will.
-    Refused(Refusal),
-}
-
 impl KeyWrites {
-    /// Writes of `key` in their order, after `before`, at this time. `own` is the version in this
-    /// node's table.
+    /// Writes of `key` in their order, which replace the entry `before`.
     pub fn new(
         key: Key<'_>,
         ticket: WriteTicket,
-        (mut before, own): (Option<Entry>, i64),
-        requests: impl IntoIterator<Item = (WriteId, Option<Value>)>,
-        unix_millis: i64,
+        before: Option<Entry>,
+        writes: Vec<PendingWrite>,
     ) -> KeyWrites {
-        if let Some(entry) = before
-            .as_mut()
-            .filter(|entry| entry.has_expired(unix_millis))
-        {
-            entry.value = None;
-        }
-        let mut newest = before.as_ref().map_or(0, |entry| entry.version).max(own);
-        let mut existed = before.as_ref().is_some_and(|entry| !entry.is_tombstone());
-        let pending = |(id, value): (WriteId, Option<Value>)| {
-            newest = ticket.sequence().next_version(unix_millis, newest);
-            let outcome = WriteOutcome {
-                version: newest,
-                existed,
-                ..WriteOutcome::default()
-            };
-            existed = value.is_some();
-            PendingWrite {
-                id: Some(id),
-                sequence: ticket.sequence().begin(),
-                entry: Entry {
-                    version: newest,
-                    value,
-                },
-                outcome,
-                must_keep: false,
-            }
-        };
+        let entries = before.iter().chain(writes.iter().map(|write| &write.entry));
+        debug_assert!(
+            entries.is_sorted_by(|one, next| one.version < next.version),
+            "each write is newer than what it replaces"
+        );
         KeyWrites {
-            writes: requests.into_iter().map(pending).collect(),
             key: key.bytes.to_vec(),
             point: key.point,
             ticket,
             before,
+            writes,
             is_conditional: false,
             stage: Stage::Writing,
             has_overtaken: false,
@@ -219,23 +81,16 @@ impl KeyWrites {
 
     /// The replay of a copy of `entry` that is not finished and whose coordinator is gone.
     pub fn replay(copy: UnfinishedCopy, entry: Entry, ticket: WriteTicket) -> KeyWrites {
-        let sequence = ticket.sequence().begin();
+        let write = PendingWrite {
+            id: copy.id,
+            sequence: ticket.sequence().begin(),
+            entry,
+            outcome: copy.outcome,
+            must_keep: true,
+        };
         KeyWrites {
-            point: Key::new(&copy.key).point,
-            ticket,
-            before: None,
-            is_conditional: false,
-            writes: vec![PendingWrite {
-                id: copy.id,
-                sequence,
-                entry,
-                outcome: copy.outcome,
-                must_keep: true,
-            }],
-            key: copy.key,
             stage: Stage::Replaying,
-            has_overtaken: false,
-            kept_by: Vec::new(),
+            ..KeyWrites::new(Key::new(&copy.key), ticket, None, vec![write])
         }
     }
 
@@ -281,6 +136,11 @@ impl KeyWrites {
     /// The writes in their order.
     pub fn writes(&self) -> &[PendingWrite] {
         &self.writes
+    }
+
+    /// The key with each of its entries, in their order.
+    pub fn entries(&self) -> impl Iterator<Item = (Key<'_>, &Entry)> {
+        self.writes.iter().map(|write| (self.key(), &write.entry))
     }
 
     /// The entry that stays: that of the last write.

@@ -1,34 +1,72 @@
-//! Keeping copies of the writes that other nodes execute as primaries.
+//! `CopyReceiver`: keeps the copies that other nodes send to this one as an owner, or rejects them.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
+use crate::store::cluster::view::View;
 use crate::store::durable::row::Change;
+use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::{Key, NodeId};
+use crate::store::splits::losses::SplitLosses;
+use crate::store::storage::Storage;
 use crate::store::storage::unfinished_copies::{Copies, UnfinishedCopy};
-use crate::store::store::Store;
 use crate::store::table::Applied;
 use crate::store::wire::{from_copy, to_read_result};
-use crate::sys::{ArcMutexGuard, Instant, RawMutex};
+use crate::sys::{ArcMutexGuard, Instant, Mutex, RawMutex};
 
 /// The copies of one coordinator.
 type Unfinished = ArcMutexGuard<RawMutex, Copies>;
 
-impl Store {
+/// An owner's side of a write. Shared by threads.
+pub(crate) struct CopyReceiver {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    losses: Arc<SplitLosses>,
+    outcomes: Arc<Outcomes>,
+    /// When the last copy came from a primary with another placement. Held briefly.
+    stale_write_at: Mutex<Option<Instant>>,
+}
+
+impl CopyReceiver {
+    pub fn new(
+        view: &Arc<View>,
+        storage: &Arc<Storage>,
+        losses: &Arc<SplitLosses>,
+        outcomes: &Arc<Outcomes>,
+    ) -> Arc<CopyReceiver> {
+        Arc::new(CopyReceiver {
+            view: view.clone(),
+            storage: storage.clone(),
+            losses: losses.clone(),
+            outcomes: outcomes.clone(),
+            stale_write_at: Mutex::default(),
+        })
+    }
+
+    /// Has no primary with another placement sent a copy in that time? Its placement may make this node an
+    /// owner of keys that look superfluous.
+    pub fn is_quiet_for(&self, time: Duration) -> bool {
+        let last = *self.stale_write_at.lock();
+        last.is_none_or(|at| at.elapsed() > time)
+    }
+
     /// Keeps copies from a primary with that current placement, except those that there is no
     /// room for, that are malformed, or that are older than what is here. None is kept of a
     /// process that does not take part as this node knows: others may have gone on without it.
     ///
     /// All writes of the primary before `finished` are finished.
-    pub(crate) fn apply_replicated(
+    pub fn apply_replicated(
         &self,
         primary: &NodeId,
         copies: Vec<wire::Copy>,
         placement_id: u64,
         finished: i64,
     ) -> ReplicateResult {
-        let is_fenced = || self.routing().is_gone(primary);
+        let is_fenced = || self.view.routing().is_gone(primary);
         // Before its copies are locked, so that none are kept for processes that never were.
-        let unfinished = (!is_fenced()).then(|| self.unfinished.of(primary));
-        let current = self.routing().current().id();
+        let unfinished = (!is_fenced()).then(|| self.storage.unfinished.of(primary));
+        let current = self.view.routing().current().id();
         // And afterwards: who then lists the copies of a process that is gone finds all.
         let Some(mut unfinished) = unfinished.filter(|_| !is_fenced()) else {
             return ReplicateResult::new(current as i64, Vec::new(), true);
@@ -47,11 +85,14 @@ impl Store {
             }
         }
         for copy in unfinished.finish_before(finished) {
-            self.table.finish(Key::new(&copy.key), copy.version);
+            self.storage.table.finish(Key::new(&copy.key), copy.version);
         }
         drop(unfinished);
-        let is_durable = self.disk.wait(self.disk.append(changes));
-        let current = self.routing().current().id();
+        let is_durable = self
+            .storage
+            .disk()
+            .wait(self.storage.disk().append(changes));
+        let current = self.view.routing().current().id();
         ReplicateResult::new(current as i64, rejections, !is_durable)
     }
 
@@ -67,21 +108,24 @@ impl Store {
         let (key, version) = (Key::new(&key), write.entry.version);
         if let Some(id) = write.id.filter(|_| write.outcome.is_undone) {
             // Also if a later write has taken the key.
-            self.recent
-                .record(id, key.point, write.outcome, self.clock_ms());
+            self.outcomes
+                .recent
+                .record(id, key.point, write.outcome, self.view.clock_ms());
         }
         // Before the copy is kept, and afterwards: a write that begins meanwhile has looked for it.
         self.check_pending(key, version)?;
         if !write.must_keep {
-            self.check_copy(key, &write.entry).map_err(rejected)?;
+            self.storage
+                .check_copy(key, &write.entry)
+                .map_err(rejected)?;
         } else if !write.outcome.is_undone {
             // The last writes of a side are replayed when a split ends.
-            self.note_loss(key, &write.entry);
+            self.losses.compare(&self.storage.table, key, &write.entry);
         }
         let stored = write.id.map(|id| (id, write.outcome));
-        let is_durable = self.disk.is_durable();
+        let is_durable = self.storage.disk().is_durable();
         let mut change = is_durable.then(|| Change::write(key, &write.entry, stored));
-        let is_new = match self.table.apply_copy(key, write.entry) {
+        let is_new = match self.storage.table.apply_copy(key, write.entry) {
             Applied::Older(newer) => return Err(self.older(key, newer, write.must_keep)),
             Applied::Kept => true,
             Applied::Known(is_finished) => {
@@ -92,8 +136,9 @@ impl Store {
         };
         changes.extend(change);
         if let Some(id) = write.id {
-            self.recent
-                .record(id, key.point, write.outcome, self.clock_ms());
+            self.outcomes
+                .recent
+                .record(id, key.point, write.outcome, self.view.clock_ms());
         }
         let copy = UnfinishedCopy {
             key: key.bytes.to_vec(),
@@ -102,14 +147,14 @@ impl Store {
             outcome: write.outcome,
         };
         if is_new && !unfinished.add(write.sequence, copy) {
-            self.table.finish(key, version);
+            self.storage.table.finish(key, version);
         }
         self.check_pending(key, version)
     }
 
     /// Rejects a copy that is older than what this node writes itself.
     fn check_pending(&self, key: Key<'_>, version: i64) -> Result<(), Box<Rejection>> {
-        let pending = self.write_locks.pending_version(key);
+        let pending = self.storage.locks.pending_version(key);
         if pending < version {
             return Ok(());
         }
@@ -120,7 +165,11 @@ impl Store {
     /// Rejects a copy that is older than the `newer` one here. A replay has to know what takes its
     /// place.
     fn older(&self, key: Key<'_>, newer: i64, is_replay: bool) -> Box<Rejection> {
-        let held = self.table.look_up(key).filter(|held| held.is_finished);
+        let held = self
+            .storage
+            .table
+            .look_up(key)
+            .filter(|held| held.is_finished);
         let finished = held.filter(|_| is_replay);
         let finished = finished.map(|held| to_read_result(Some(held.entry)));
         let why = "there is a newer version".to_owned();

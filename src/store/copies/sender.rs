@@ -1,16 +1,17 @@
-//! `Replicator`: sends copies of writes to the owners of their keys.
+//! Sending copies of writes to the owners of their keys, in few messages.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::key_writes::{KeyWrites, PendingWrite};
+use log::debug;
+
+use super::key_writes::KeyWrites;
+use crate::batches::batches;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::error::Error;
 use crate::location::Location;
-use crate::node::Node;
 use crate::rpc::fanout::call_all;
-use crate::rpc::pool::Pool;
-use crate::store::rebalance::sequence::WriteSequence;
+use crate::store::cluster::peers::Peers;
+use crate::store::placement::NodeId;
+use crate::store::request::PendingWrite;
 use crate::store::types::{Refusal, SplitStoreClient};
 use crate::store::versions::Entry;
 use crate::store::wire::{from_read_result, to_copy};
@@ -22,26 +23,12 @@ const MAX_BATCH: usize = 256 * 1024;
 /// Bytes that a pair takes in a message beyond its key and value.
 const OVERHEAD: usize = 32;
 
-/// Sends copies. Shared by threads.
-pub(crate) struct Replicator {
-    /// Unreachable owners are reported to it.
-    node: Node,
-    owners: Arc<Pool<SplitStoreClient>>,
-}
-
-/// A copy of a write for one owner.
-pub(crate) struct ReplicaWrite {
-    key: Vec<u8>,
-    write: PendingWrite,
-    /// Numbers the writes of the process that coordinates this one.
-    sequence: Arc<WriteSequence>,
-    /// The current placement of that process.
-    placement_id: u64,
-}
+/// An owner, and the write of a key of which it gets a copy.
+pub(super) type Outgoing<'a> = (&'a NodeId, &'a KeyWrites, &'a PendingWrite);
 
 /// What an owner made of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ReplicaResult {
+pub(super) enum ReplicaResult {
     /// It has the copy. Its current placement.
     Kept(u64),
     /// It has this version, which is larger, in an entry that is told if a replay must know it.
@@ -50,129 +37,73 @@ pub(crate) enum ReplicaResult {
     Fenced,
     /// It does not keep the copy.
     Rejected(Refusal),
-    /// It does not reply.
-    Unreachable {
-        /// It refuses connections.
-        is_refused: bool,
-    },
+    /// The call has failed.
+    Unknown,
 }
 
-impl ReplicaWrite {
-    fn size(&self) -> usize {
-        self.key.len() + self.write.entry.value_len() + OVERHEAD
-    }
-
-    /// Can it go in one message with `first`?
-    fn can_join(&self, first: &ReplicaWrite) -> bool {
-        self.placement_id == first.placement_id && Arc::ptr_eq(&self.sequence, &first.sequence)
-    }
-
-    /// The copy of a write of `writes`, sent by a process with that current placement.
-    pub fn new(writes: &KeyWrites, write: &PendingWrite, placement_id: u64) -> ReplicaWrite {
-        ReplicaWrite {
-            key: writes.key().bytes.to_vec(),
-            write: write.clone(),
-            sequence: writes.ticket().sequence().clone(),
-            placement_id,
-        }
-    }
-}
-
-impl Replicator {
-    /// A replicator that calls `owners`, and reports those that are unreachable to `node`.
-    pub fn new(node: Node, owners: Arc<Pool<SplitStoreClient>>) -> Replicator {
-        Replicator { node, owners }
-    }
-
-    /// Sends copies to owners, all at the same time, and returns what each owner made of each: None if
-    /// it refused. The copies for one owner go in as few calls as have room, one after another. Blocks
-    /// for the timeouts of a call to a peer, once for each of these.
-    pub fn send(&self, copies: &[(Location, ReplicaWrite)]) -> Vec<Option<ReplicaResult>> {
-        let mut results: Vec<Option<ReplicaResult>> = vec![None; copies.len()];
-        let mut messages = messages(copies);
-        while !messages.is_empty() {
-            // The next one for each owner.
-            let next: Vec<Vec<usize>> = messages
-                .values_mut()
-                .filter_map(VecDeque::pop_front)
-                .collect();
-            messages.retain(|_, waiting| !waiting.is_empty());
-            self.call_owners(copies, &next, &mut results);
-        }
-        results
-    }
-
-    /// Makes one call for each of these messages, of the copies with those indexes.
-    fn call_owners(
-        &self,
-        copies: &[(Location, ReplicaWrite)],
-        messages: &[Vec<usize>],
-        results: &mut [Option<ReplicaResult>],
-    ) {
-        let owner_of = |message: &Vec<usize>| copies[message[0]].0.clone();
-        let owners: Vec<Location> = messages.iter().map(owner_of).collect();
-        let send = |owner: &mut SplitStoreClient, index: usize| {
-            let copies = messages[index].iter().map(|at| &copies[*at].1);
-            send_copies(owner, copies.collect())
+/// Sends copies to all their owners at the same time, as a process with that current placement. The messages
+/// for one owner follow one another. Blocks for the timeouts of a call, once for each of these.
+pub(super) fn send_copies(
+    peers: &Peers,
+    placement_id: u64,
+    copies: &[Outgoing<'_>],
+) -> Vec<ReplicaResult> {
+    let items = copies
+        .iter()
+        .enumerate()
+        .map(|(index, (owner, writes, write))| {
+            let size = writes.key().bytes.len() + write.entry.value_len() + OVERHEAD;
+            let coordinator = Arc::as_ptr(writes.ticket().sequence());
+            ((*owner, coordinator), index, size)
+        });
+    let mut waiting = batches(items, MAX_BATCH);
+    let mut results = vec![ReplicaResult::Unknown; copies.len()];
+    while !waiting.is_empty() {
+        let mut owners: Vec<Location> = Vec::new();
+        let firsts = waiting.extract_if(.., |batch| {
+            let owner = &batch.target.0.location;
+            let is_first = !owners.contains(owner);
+            owners.extend(is_first.then(|| owner.clone()));
+            is_first
+        });
+        let round: Vec<_> = firsts.collect();
+        let send = |owner: &mut SplitStoreClient, nth: usize| {
+            send_message(owner, placement_id, copies, &round[nth].indexes)
         };
-        let receive = |owner: &mut SplitStoreClient, index: usize| {
-            let nobody = wire::NodeId::default();
-            let reply = owner.receive(|receiver| receiver.replicate(nobody, Vec::new(), 0, 0))?;
-            Ok(results_of(reply, messages[index].len()))
+        let receive = |owner: &mut SplitStoreClient, _| {
+            owner.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
         };
-        call_all(&self.owners, &owners, send, receive, |index, replies| {
-            let count = messages[index].len();
-            let replies = replies.unwrap_or_else(|e| self.on_error(&owners[index], &e, count));
-            for (at, reply) in messages[index].iter().zip(replies) {
-                results[*at] = Some(reply);
+        call_all(&peers.owners, &owners, send, receive, |nth, reply| {
+            let ((owner, _), indexes) = (round[nth].target, &round[nth].indexes);
+            match reply {
+                Ok(reply) => {
+                    for (index, result) in indexes.iter().zip(results_of(reply, indexes.len())) {
+                        results[*index] = result;
+                    }
+                }
+                // A legacy node may have taken the place of the owner.
+                Err(e) if e.is_unreachable() || e.is_unknown_method() => {
+                    peers.on_unreachable(owner, &e)
+                }
+                Err(e) => debug!("{e}"),
             }
         });
     }
-
-    /// What to make of copies whose call failed.
-    fn on_error(&self, owner: &Location, error: &Error, count: usize) -> Vec<ReplicaResult> {
-        // A legacy node may have taken the place of the owner.
-        if error.is_unreachable() || error.is_unknown_method() {
-            self.node.report_unreachable(owner, error);
-            let is_refused = error.refuses_connections();
-            return vec![ReplicaResult::Unreachable { is_refused }; count];
-        }
-        Vec::new()
-    }
+    results
 }
 
-/// Divides copies into messages for their owners: the indexes of the copies of each, in order.
-fn messages(copies: &[(Location, ReplicaWrite)]) -> BTreeMap<&Location, VecDeque<Vec<usize>>> {
-    let mut messages: BTreeMap<&Location, VecDeque<Vec<usize>>> = BTreeMap::new();
-    let mut sizes: BTreeMap<&Location, usize> = BTreeMap::new();
-    for (index, (owner, copy)) in copies.iter().enumerate() {
-        let (of_owner, size) = (
-            messages.entry(owner).or_default(),
-            sizes.entry(owner).or_default(),
-        );
-        *size += copy.size();
-        match of_owner.back_mut() {
-            Some(last) if *size <= MAX_BATCH && copy.can_join(&copies[last[0]].1) => {
-                last.push(index)
-            }
-            _ => {
-                *size = copy.size();
-                of_owner.push_back(vec![index]);
-            }
-        }
-    }
-    messages
-}
-
-/// Sends copies that can go in one message.
-fn send_copies(owner: &mut SplitStoreClient, copies: Vec<&ReplicaWrite>) -> thrift::Result<()> {
-    let first = copies[0];
-    let primary = first.sequence.coordinator().into();
-    let (placement_id, finished) = (first.placement_id as i64, first.sequence.first_unfinished());
-    let copies = copies.into_iter();
-    let copies = copies.map(|copy| to_copy(copy.key.clone(), &copy.write));
-    let copies = copies.collect();
-    owner.send(|sender| sender.replicate(primary, copies, placement_id, finished))
+/// Sends the copies with these indexes, which have one coordinator.
+fn send_message(
+    owner: &mut SplitStoreClient,
+    placement_id: u64,
+    copies: &[Outgoing<'_>],
+    indexes: &[usize],
+) -> thrift::Result<()> {
+    let sequence = copies[indexes[0]].1.ticket().sequence();
+    let (primary, finished) = (sequence.coordinator().into(), sequence.first_unfinished());
+    let copies = indexes.iter().map(|index| copies[*index]);
+    let copies = copies.map(|(_, writes, write)| to_copy(writes.key().bytes.to_vec(), write));
+    owner.send(|sender| sender.replicate(primary, copies.collect(), placement_id as i64, finished))
 }
 
 /// What an owner made of that many copies.

@@ -4,8 +4,8 @@
 //! order of a table, and each stripe is one range. The row has flags, the version, the id of the
 //! write if it is known, the time at which the value expires if it does, and the value.
 
-use crate::store::once::recent_writes::{WriteId, WriteOutcome};
 use crate::store::placement::Key;
+use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::versions::{Entry, Value};
 
 /// Bytes of a point.

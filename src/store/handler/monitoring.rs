@@ -1,14 +1,21 @@
-//! `VisibleStore`: what a store node shows by HTTP.
+//! What a store node tells of itself: its metrics and health by HTTP, and its `stats`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value;
 
+use crate::diststore as wire;
 use crate::error::Error;
 use crate::http::Source;
 use crate::http::metrics::Metrics;
+use crate::location::Location;
 use crate::node::Node;
+use crate::store::moving::members::is_decision_due;
+use crate::store::moving::status_exchange::MEMBERS_TIMEOUT;
+use crate::store::placement::Key;
+use crate::store::rebalance::Phase;
 use crate::store::status::key::KeyStatus;
 use crate::store::status::store::StoreStatus;
 use crate::store::store::Store;
@@ -30,15 +37,15 @@ impl VisibleStore {
 
 impl Source for VisibleStore {
     fn node(&self) -> &Node {
-        &self.store.node
+        &self.store.view.node
     }
 
     fn is_serving(&self) -> bool {
-        self.store.routing().is_serving() && self.store.has_quorum()
+        self.store.view.routing().is_serving() && self.store.view.has_quorum()
     }
 
     fn alarm(&self) -> Option<String> {
-        self.store.disk.full()
+        self.store.storage.disk().full()
     }
 
     fn status(&self) -> Result<Value, Error> {
@@ -55,19 +62,23 @@ impl Source for VisibleStore {
     }
 
     fn add_metrics(&self, metrics: &mut Metrics) {
-        let (store, routing, table) = (&self.store, self.store.routing(), &self.store.table);
+        let (store, routing, table) = (
+            &self.store,
+            self.store.view.routing(),
+            &self.store.storage.table,
+        );
         metrics.add("store_keys", table.keys());
-        metrics.add("store_primary_keys", store.primary_keys());
+        metrics.add("store_primary_keys", primary_keys(store));
         metrics.add("store_size_bytes", table.bytes());
         metrics.add("store_tombstones", table.tombstones());
         metrics.add("store_replicas", routing.replicas().unwrap_or(0));
         metrics.add("store_settled", u8::from(routing.is_settled()));
         metrics.add("store_rebalance_phase", routing.phase() as u8);
-        metrics.add("store_received_keys", store.received.load(Relaxed));
-        metrics.add("store_sent_keys", store.sent.load(Relaxed));
+        metrics.add("store_received_keys", store.puller.received.load(Relaxed));
+        metrics.add("store_sent_keys", store.source.sent.load(Relaxed));
         metrics.add("store_superseded_keys", store.losses.total());
-        metrics.add("store_retries", store.retries.load(Relaxed));
-        if let Some(disk) = store.disk.stats() {
+        metrics.add("store_retries", store.view.retries.load(Relaxed));
+        if let Some(disk) = store.storage.disk().stats() {
             metrics.add("store_disk_syncs", disk.syncs);
             metrics.add("store_disk_sync_seconds", disk.sync_nanos as f64 / 1e9);
             metrics.add("store_disk_written_bytes", disk.written);
@@ -75,6 +86,68 @@ impl Source for VisibleStore {
             metrics.add("store_disk_free_bytes", disk.free);
             metrics.add("store_disk_reserve_bytes", disk.reserve);
         }
-        metrics.add("members_out_of_reach", store.node.silent_count());
+        metrics.add("members_out_of_reach", store.view.node.silent_count());
     }
+}
+/// What a node replies to `stats`.
+pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats {
+    // Otherwise a node could seem settled that has not taken over a change of its ring.
+    store.view.wait_for_members(MEMBERS_TIMEOUT);
+    let routing = store.view.routing().clone();
+    let phase = match is_decision_due(&store.view.node, &routing) {
+        true => Phase::Installed,
+        false => routing.phase(),
+    };
+    // A node that waits for other members has its keys in the table that it read from disk.
+    let recovered = store.storage.recovered.load_full();
+    let recovered = recovered
+        .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
+    let table = recovered.as_ref().unwrap_or(&store.storage.table);
+    let silent = store.view.node.silent();
+    let silent_for = silent.iter().map(|(_, age)| *age).max();
+    wire::NodeStats {
+        keys: Some(table.keys() as i64),
+        primary_keys: count_primary.then(|| primary_keys(store) as i64),
+        bytes: Some(table.bytes() as i64),
+        replicas: routing.replicas().map(|replicas| replicas as i32),
+        phase: Some(phase.into()),
+        serving: Some(routing.is_serving()),
+        keys_received: Some(store.puller.received.load(Relaxed) as i64),
+        placement_id: Some(routing.current().id() as i64),
+        server: Some(store.view.node.endpoint().server().stats()),
+        silent: Some(out_of_reach(store).iter().map(Into::into).collect()),
+        silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
+        superseded: Some(store.losses.total() as i64),
+        cut_links: Some(store.view.node.cut_links().iter().map(Into::into).collect()),
+        is_stopped: Some(!store.view.has_quorum()),
+        stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
+        full_disk: store.storage.disk().full(),
+        program: Some(env!("CARGO_PKG_VERSION").into()),
+        missing: Some(
+            routing
+                .missing()
+                .iter()
+                .map(|node| (&node.location).into())
+                .collect(),
+        ),
+    }
+}
+
+/// The keys with a value whose primary this node is; an estimate, if there are many.
+fn primary_keys(store: &Store) -> usize {
+    let routing = store.view.routing();
+    let (current, me) = (routing.current(), routing.me());
+    let is_primary = |point| current.is_primary(me, Key { bytes: b"", point });
+    store.storage.table.count(is_primary)
+}
+
+/// The members that may be on the other side of a split, or that this node waits for.
+fn out_of_reach(store: &Store) -> BTreeSet<Location> {
+    let awaited = store.view.rebalance().awaited();
+    let all = [
+        store.view.silent_locations(),
+        store.view.agreement.awaited(),
+        awaited,
+    ];
+    all.into_iter().flatten().collect()
 }

@@ -12,11 +12,14 @@
 //!
 //! A legacy node that gives up a key puts it to the new owner by a one-way `put` and deletes it
 //! at once. So a put that arrives while this node does not serve yet is kept ([`puts`]).
+//!
+//! Calls `cluster` and `storage`.
 
 mod calls;
 mod doubts;
 mod puts;
 mod sync;
 
-pub use doubts::Doubts;
-pub use puts::WaitingPuts;
+pub(super) use calls::LegacyNodes;
+pub(super) use puts::WaitingPut;
+pub(super) use sync::{Checker, SYNC_INTERVAL};

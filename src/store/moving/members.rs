@@ -1,15 +1,115 @@
-//! Where a store gets its members from: gossip, or the [`consensus`](super::consensus).
+//! `Members`: tells the rebalance who takes part, as gossip or the consensus knows it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use crate::error::Error;
 use crate::membership::Status;
 use crate::node::Node;
-use crate::store::consensus::{Sight, Standing};
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::consensus::{Host, Sight, Standing};
 use crate::store::placement::NodeId;
-use crate::store::rebalance::{Authority, MemberSnapshot, Routing};
+use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
+use crate::store::splits::confirmations::Confirmations;
+use crate::store::splits::losses::SplitLosses;
+use crate::store::splits::refusals::Refusals;
+
+/// Brings changes of the members into the rebalance. Shared by threads.
+pub(crate) struct Members {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    confirmations: Arc<Confirmations>,
+    refusals: Arc<Refusals>,
+    losses: Arc<SplitLosses>,
+}
+
+impl Members {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        confirmations: &Arc<Confirmations>,
+        refusals: &Arc<Refusals>,
+        losses: &Arc<SplitLosses>,
+    ) -> Arc<Members> {
+        Arc::new(Members {
+            view: view.clone(),
+            peers: peers.clone(),
+            confirmations: confirmations.clone(),
+            refusals: refusals.clone(),
+            losses: losses.clone(),
+        })
+    }
+
+    /// Takes over the members from the consensus or, without one, from gossip.
+    /// Called by the node's and the store's own threads: it may compute a ring.
+    pub fn update_rebalance(&self) {
+        let epoch = self.view.node.epoch();
+        if self.view.routing().stops_on_split() {
+            self.view.node.require_proof();
+        }
+        self.confirmations.update_quorum();
+        let mut rebalance = self.view.rebalance();
+        let is_news = self.view.members_epoch() != epoch;
+        let mut dropped = Vec::new();
+        if let Some(standing) = self.view.agreement.standing() {
+            let (authority, members) = by_consensus(&standing);
+            dropped = rebalance.peers();
+            rebalance.follow(authority, members);
+            dropped.retain(|node| rebalance.is_gone(node));
+        } else {
+            self.follow_gossip(&mut rebalance, is_news);
+        }
+        drop(rebalance);
+        dropped
+            .iter()
+            .for_each(|node| self.peers.close_connections(&node.location));
+        if is_news {
+            self.confirmations.update_quorum();
+            self.view.set_members_epoch(epoch);
+        }
+        let routing = self.view.routing();
+        self.refusals.note_members(&routing);
+        self.losses.update(&self.view.node, &routing);
+    }
+
+    /// Suspends the lease after an isolation, and takes the members from gossip if it has news.
+    fn follow_gossip(&self, rebalance: &mut Rebalance, is_news: bool) {
+        let has_contact = self.view.node.has_contact();
+        let isolations = self.view.node.isolations();
+        if !has_contact || isolations != rebalance.isolations() {
+            rebalance.suspend_lease(isolations);
+        }
+        if is_news || rebalance.is_agreed() {
+            let (authority, members) = by_gossip(&self.view.node);
+            if rebalance.stops_on_split() {
+                // What was confirmed for the members before may not count for these.
+                self.view.set_quorum_until(0);
+                rebalance.set_quorum(false);
+            }
+            rebalance.follow(authority, members);
+        }
+    }
+}
+
+impl Host for Members {
+    fn sight(&self) -> Option<Sight> {
+        let routing = self.view.routing();
+        let sight = || sight(&self.view.node, &routing, self.view.is_current(&routing));
+        routing.stops_on_split().then(sight)
+    }
+
+    fn on_change(&self) {
+        self.update_rebalance();
+    }
+
+    fn fail(&self, why: Error) {
+        self.view.fail(why);
+    }
+}
 
 /// The processes that take part, as gossip knows them.
-pub(crate) fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
+fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     let snapshot = node.snapshot();
     let members = MemberSnapshot {
         me: NodeId::from(&snapshot.own),
@@ -25,7 +125,7 @@ pub(crate) fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
 }
 
 /// The processes that take part, as the members have agreed. A process without a seat knows only itself.
-pub(crate) fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
+fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
     let Standing {
         me, configuration, ..
     } = standing;
@@ -51,7 +151,7 @@ pub(crate) fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
 }
 
 /// What the consensus is told of gossip and of a store with that snapshot, which `may_act` by it or not.
-pub(crate) fn sight(node: &Node, routing: &Routing, may_act: bool) -> Sight {
+fn sight(node: &Node, routing: &Routing, may_act: bool) -> Sight {
     let snapshot = node.snapshot();
     let placement = || routing.current().members().cloned().collect();
     Sight {

@@ -8,14 +8,19 @@
 //! sender is seen by the check.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::{debug, info};
 
 use crate::plural::counted;
+use crate::store::cluster::view::View;
+use crate::store::copies::receiver::CopyReceiver;
 use crate::store::durable::row::Change;
+use crate::store::legacy::LegacyNodes;
+use crate::store::lookup::Lookup;
 use crate::store::placement::Key;
-use crate::store::store::Store;
+use crate::store::storage::Storage;
 use crate::store::table::{STRIPES, Tombstone};
 use crate::sys::Instant;
 
@@ -30,48 +35,71 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// of an older value is in flight, whatever the clocks say. One hour.
 const TOMBSTONE_AGE: u8 = 60;
 
-/// What the puller's thread remembers between sweeps.
+/// What the sweeping thread remembers between sweeps.
 #[derive(Default)]
-pub(crate) struct Sweeper {
-    /// The placement of the last sweep, and when it was.
+pub(crate) struct LastSweep {
+    /// Its placement, and when it was.
     swept: Option<(u64, Instant)>,
     /// When tombstones became older last.
     aged: Option<Instant>,
 }
 
+/// Drops rows of the table. Used by one thread.
+pub(crate) struct Sweeper {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    legacy: Arc<LegacyNodes>,
+    lookup: Arc<Lookup>,
+    receiver: Arc<CopyReceiver>,
+}
+
 impl Sweeper {
+    pub fn new(
+        view: &Arc<View>,
+        storage: &Arc<Storage>,
+        legacy: &Arc<LegacyNodes>,
+        lookup: &Arc<Lookup>,
+        receiver: &Arc<CopyReceiver>,
+    ) -> Sweeper {
+        Sweeper {
+            view: view.clone(),
+            storage: storage.clone(),
+            legacy: legacy.clone(),
+            lookup: lookup.clone(),
+            receiver: receiver.clone(),
+        }
+    }
+
     /// Sweeps the table if it is time. Returns whether it did.
-    pub fn sweep_if_due(&mut self, store: &Store) -> bool {
-        let placement_id = store.routing().current().id();
-        let is_due = self
+    pub fn sweep_if_due(&self, last: &mut LastSweep) -> bool {
+        let placement_id = self.view.routing().current().id();
+        let is_due = last
             .swept
             .is_none_or(|(at, when)| at != placement_id || when.elapsed() > SWEEP_INTERVAL);
-        if !is_due || !store.is_quiet() {
+        if !is_due || !self.is_quiet() {
             return false;
         }
         let now = Instant::now();
-        self.swept = Some((placement_id, now));
-        let counts_age = self.aged.is_none_or(|at| now - at >= SWEEP_INTERVAL);
+        last.swept = Some((placement_id, now));
+        let counts_age = last.aged.is_none_or(|at| now - at >= SWEEP_INTERVAL);
         if counts_age {
-            self.aged = Some(now);
+            last.aged = Some(now);
         }
-        store.sweep(counts_age);
+        self.sweep(counts_age);
         true
     }
-}
 
-impl Store {
     /// Drops keys that this node does not own, and old tombstones.
     fn sweep(&self, counts_age: bool) {
-        let routing = self.routing().clone();
+        let routing = self.view.routing().clone();
         let (current, me) = (routing.current(), routing.me());
         let Some(replicas) = routing.replicas().filter(|_| current.contains(me)) else {
             return;
         };
         self.finish_superfluous(|key| !current.owns(me, key, replicas));
-        let oldest_missed = self.doubts.lock().oldest().unwrap_or(i64::MAX);
+        let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
         // A silent member may hold an older value, and return with it.
-        let may_return = self.node.silent_count() > 0 || !self.knows_members();
+        let may_return = self.view.node.silent_count() > 0 || !self.view.knows_members();
         let removed = RefCell::new(Vec::new());
         let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
             let is_expired = tombstone.is_some_and(|tombstone| {
@@ -80,19 +108,19 @@ impl Store {
                     && tombstone.deleted_at < oldest_missed
             });
             let is_kept = !is_expired && current.owns(me, key, replicas);
-            if !is_kept && self.disk.is_durable() {
+            if !is_kept && self.storage.disk().is_durable() {
                 removed.borrow_mut().push(Change::remove(key));
             }
             is_kept
         };
         let may_drop = || {
-            let now = self.routing();
+            let now = self.view.routing();
             now.is_settled() && now.current().id() == current.id() && self.is_quiet()
         };
         let mut dropped = 0;
         for stripe in 0..STRIPES {
-            let swept = self.table.sweep(stripe, counts_age, may_drop, keep);
-            self.disk.append(removed.take());
+            let swept = self.storage.table.sweep(stripe, counts_age, may_drop, keep);
+            self.storage.disk().append(removed.take());
             match swept {
                 Some(count) => dropped += count,
                 None => return debug!("the sweep was interrupted"),
@@ -106,20 +134,18 @@ impl Store {
     /// Asks how the writes ended whose copies are here and superfluous. Their coordinators do not
     /// tell, because they send no more copies. Stops at the first that has not ended.
     fn finish_superfluous(&self, is_superfluous: impl Fn(Key<'_>) -> bool) {
-        for coordinator in self.unfinished.coordinators() {
-            let copies = self.unfinished.of(&coordinator).all();
+        for coordinator in self.storage.unfinished.coordinators() {
+            let copies = self.storage.unfinished.of(&coordinator).all();
             for (_, copy) in copies {
                 let key = Key::new(&copy.key);
-                if is_superfluous(key) && !self.wait_for_write(key, copy.version) {
+                if is_superfluous(key) && !self.lookup.wait_for_write(key, copy.version) {
                     return;
                 }
             }
         }
     }
 
-    /// Has no primary with another placement sent a copy recently?
     fn is_quiet(&self) -> bool {
-        let last = *self.stale_write_at.lock();
-        last.is_none_or(|at| at.elapsed() > QUIET_BEFORE_SWEEP)
+        self.receiver.is_quiet_for(QUIET_BEFORE_SWEEP)
     }
 }

@@ -5,18 +5,22 @@
 //! process, which may still execute the write, it asks all other nodes.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use log::debug;
 
-use super::recent_writes::{Recall, WriteId, WriteOutcome};
+use super::recent_writes::{Recall, RecentWrites};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
-use crate::store::copies::key_writes::{WriteReply, WriteRequest};
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::lookup::Lookup;
 use crate::store::placement::Key;
-use crate::store::store::Store;
+use crate::store::request::{WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::storage::Storage;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::writing::primary::{Batch, LockedKey};
 use crate::sys::Instant;
 
 /// How long a call takes at most whose reply is not too late, in milliseconds.
@@ -25,59 +29,57 @@ const CALL_MS: u64 = 2_000;
 /// Peers asked at the same time for what became of a write.
 const PARALLEL: usize = 8;
 
-impl Store {
-    /// Answers the requests whose result is known, those that come too late, and those whose
-    /// result another node may know and does not tell.
-    pub(crate) fn without_known<'a>(
+/// What became of recent writes, here or at other nodes. Shared by threads.
+pub(crate) struct Outcomes {
+    pub(super) view: Arc<View>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) lookup: Arc<Lookup>,
+    pub recent: RecentWrites,
+    /// The writes that were on disk at the start, here or at other nodes, until it is known whether they
+    /// have taken effect.
+    pub recovered_writes: RecentWrites,
+    /// The network has started again from its disks, and nobody may know writes that began before this
+    /// time of the store's clock. -1 if it has not.
+    pub(super) restored_at: AtomicI64,
+    /// Until then this node lacks what an older one, from which it copied keys, knew of recent writes.
+    pub(super) asks_all_until: AtomicU64,
+}
+
+impl Outcomes {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        lookup: &Arc<Lookup>,
+    ) -> Arc<Outcomes> {
+        Arc::new(Outcomes {
+            view: view.clone(),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            lookup: lookup.clone(),
+            recent: RecentWrites::default(),
+            recovered_writes: RecentWrites::default(),
+            restored_at: AtomicI64::new(-1),
+            asks_all_until: AtomicU64::default(),
+        })
+    }
+
+    /// What other nodes know of those of these writes that this node may not know. Their keys are locked.
+    /// Blocks for one call if there are any.
+    pub fn ask_peers<'a>(
         &self,
-        mut locked: Vec<LockedKey<'a>>,
-        batch: &mut Batch<'_>,
-    ) -> Vec<LockedKey<'a>> {
-        let mut asked = Vec::new();
-        for locked in &locked {
-            let all = locked.indexes.iter().map(|index| batch.requests[*index]);
-            asked.extend(all.filter(|request| {
-                self.is_doubtful(locked.key, request)
-                    && self.recent.ask_others(request.id, self.started_ms(request))
-            }));
-        }
-        let elsewhere = self.recall_from_peers(asked);
-        for locked in &mut locked {
-            let key = locked.key;
-            locked.indexes.retain(|index| {
-                let known = self.known_reply(key, batch.requests[*index], &elsewhere);
-                known.map(|reply| batch.replies[*index] = reply).is_none()
-            });
-        }
-        locked.retain(|locked| !locked.indexes.is_empty());
-        locked
-    }
-
-    /// When the first attempt of a write began, by the store's clock.
-    fn started_ms(&self, request: &WriteRequest) -> u64 {
-        let started = request.started.saturating_duration_since(self.started);
-        started.as_millis() as u64
-    }
-
-    /// What this node knows of a write.
-    pub(crate) fn recall(&self, request: &WriteRequest) -> Recall {
-        self.recent.recall(request.id, self.started_ms(request))
-    }
-
-    /// May another node know the write and this one not?
-    fn is_doubtful(&self, key: Key<'_>, request: &WriteRequest) -> bool {
-        let is_open = || self.recall(request) == Recall::AskedFor;
-        request.is_retry || !self.knows_writes(key) || is_open()
-    }
-
-    /// Does this node know what became of the finished writes of the key?
-    fn knows_writes(&self, key: Key<'_>) -> bool {
-        let until = self.asks_all_until.load(Relaxed);
-        self.routing().holds(key) && (until == 0 || self.clock_ms() >= until)
+        writes: impl Iterator<Item = (Key<'a>, &'a WriteRequest)>,
+    ) -> HashMap<WriteId, WriteReply> {
+        let asked = writes.filter(|(key, request)| {
+            self.is_doubtful(*key, request)
+                && self.recent.ask_others(request.id, self.started_ms(request))
+        });
+        self.recall_from_peers(asked.map(|(_, request)| request).collect())
     }
 
     /// The reply to a request that must not be executed. `elsewhere` is what peers know.
-    fn known_reply(
+    pub fn known_reply(
         &self,
         key: Key<'_>,
         request: &WriteRequest,
@@ -90,7 +92,7 @@ impl Store {
         match self.recall(request) {
             Recall::Known(outcome) => {
                 // Until its coordinator has finished it, the write may still get a larger version.
-                let is_finished = self.wait_for_write(key, outcome.version);
+                let is_finished = self.lookup.wait_for_write(key, outcome.version);
                 Some(
                     match is_finished && self.recall(request) == Recall::Known(outcome) {
                         true => reply_of(outcome),
@@ -117,13 +119,36 @@ impl Store {
         }
     }
 
+    /// What this node knows of a write.
+    pub fn recall(&self, request: &WriteRequest) -> Recall {
+        self.recent.recall(request.id, self.started_ms(request))
+    }
+
+    /// When the first attempt of a write began, by the store's clock.
+    fn started_ms(&self, request: &WriteRequest) -> u64 {
+        let started = request.started.saturating_duration_since(self.view.started);
+        started.as_millis() as u64
+    }
+
+    /// May another node know the write and this one not?
+    fn is_doubtful(&self, key: Key<'_>, request: &WriteRequest) -> bool {
+        let is_open = || self.recall(request) == Recall::AskedFor;
+        request.is_retry || !self.knows_writes(key) || is_open()
+    }
+
+    /// Does this node know what became of the finished writes of the key?
+    fn knows_writes(&self, key: Key<'_>) -> bool {
+        let until = self.asks_all_until.load(Relaxed);
+        self.view.routing().holds(key) && (until == 0 || self.view.clock_ms() >= until)
+    }
+
     /// Asks all peers what became of these writes. No reply for those that nobody knows.
     fn recall_from_peers(&self, asked: Vec<&WriteRequest>) -> HashMap<WriteId, WriteReply> {
         let mut known = HashMap::new();
         if asked.is_empty() {
             return known;
         }
-        let peers = self.rebalance().peers();
+        let peers = self.view.rebalance().peers();
         let named = asked.iter().map(|request| wire::WriteId {
             age: Some(request.started.elapsed().as_millis() as i64),
             ..request.id.into()
@@ -133,11 +158,8 @@ impl Store {
         let replies = parallel_map(&peers, PARALLEL, |peer| {
             let recalled = self
                 .peers
-                .call(&peer.location, |client| client.recall_writes(wire.clone()));
-            recalled.map_err(|e| {
-                let why = self.on_failed_call(peer, &e);
-                debug!("writes are not recalled: {why}");
-            })
+                .call(peer, |client| client.recall_writes(wire.clone()));
+            recalled.map_err(|e| debug!("writes are not recalled: {e}"))
         });
         for reply in replies {
             let Ok(results) = reply else {
@@ -159,15 +181,15 @@ impl Store {
 
     /// What became of these writes, as far as this node knows, for a peer that executes those that
     /// nobody knows.
-    pub(crate) fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
-        let now = self.clock_ms();
+    pub fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
+        let now = self.view.clock_ms();
         let recall = |id: wire::WriteId| {
             let age = id.age.and_then(|age| u64::try_from(age).ok());
             let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + CALL_MS);
             match self.recent.recall_for_peer(id.into(), started, now) {
                 Recall::Unknown | Recall::AskedFor => WriteReply::Done(WriteOutcome::default()),
                 Recall::Forgotten | Recall::Running => WriteReply::Unfinished,
-                Recall::Known(outcome) if self.unfinished.has_version(outcome.version) => {
+                Recall::Known(outcome) if self.storage.unfinished.has_version(outcome.version) => {
                     WriteReply::Unfinished
                 }
                 Recall::Known(outcome) => reply_of(outcome),

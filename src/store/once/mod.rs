@@ -1,6 +1,8 @@
-//! A write runs once, however often it is sent: its outcome is remembered by its id, looked up before
-//! each attempt, and moves with its key.
+//! A write runs once, however often it is sent.
+//!
+//! Its outcome is remembered by its id ([`recent_writes`]), is looked up before each attempt
+//! (`duplicates`), and moves with its key ([`transfer`]). Calls `cluster`, `storage` and `lookup`.
 
 pub(super) mod duplicates;
 pub mod recent_writes;
-pub(super) mod transfer;
+pub mod transfer;

@@ -12,77 +12,14 @@
 //!
 //! That a condition was not met is remembered too: a late attempt of a write whose caller was told
 //! so must not find the condition met. The primary remembers it; if earlier attempts may have gone
-//! to other processes, all owners do before the caller is told ([`KeyWrites::note`]).
-//!
-//! [`KeyWrites::note`]: crate::store::writing::key_writes::KeyWrites::note
+//! to other processes, all owners do before the caller is told.
 
 use std::collections::{HashMap, VecDeque};
 
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::sys::{Mutex, MutexGuard, random_bits};
+use crate::sys::{Mutex, MutexGuard};
 
-/// Names one write among all. Both numbers are random; the writes of one call may have successive
-/// `number`s. A client of an older version keeps its `origin`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WriteId {
-    /// The first 64 bits.
-    pub origin: i64,
-    /// The last 64 bits.
-    pub number: i64,
-}
-
-/// Makes names of writes, each from fresh random bits of the kernel.
-///
-/// There is no state that a copy of this process could have too: neither a child of `fork()` nor a
-/// virtual machine that is copied while it runs. Assumed is that the kernel's bits differ in both: a
-/// copied machine must tell its kernel so (VM Generation ID), or have had interrupts since then. A
-/// write that was under way when the machine was copied has one name in both, and takes effect once.
-#[derive(Debug, Default)]
-pub struct WriteIds(());
-
-impl WriteIds {
-    /// A name that was not used before.
-    pub fn next(&self) -> WriteId {
-        let bits = random_bits();
-        WriteId {
-            origin: (bits >> 64) as i64,
-            number: bits as i64,
-        }
-    }
-
-    /// Names that were not used before, as many as are taken.
-    pub fn several(&self) -> impl Iterator<Item = WriteId> + use<> {
-        let first = self.next();
-        (0..).map(move |nth| WriteId {
-            number: first.number.wrapping_add(nth),
-            ..first
-        })
-    }
-}
-
-/// What became of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct WriteOutcome {
-    /// The version that it wrote, or that its undo wrote. If its condition was not met, the one
-    /// that the key had, 0 without a value.
-    pub version: i64,
-    /// Was there a value before?
-    pub existed: bool,
-    /// It was given up, and what the key had before was restored.
-    pub is_undone: bool,
-    /// Its condition was not met, and nothing was written.
-    pub is_unmet: bool,
-}
-
-impl WriteOutcome {
-    /// That of a write which has had no effect and never will.
-    pub const UNDONE: WriteOutcome = WriteOutcome {
-        version: 0,
-        existed: false,
-        is_undone: true,
-        is_unmet: false,
-    };
-}
+pub use crate::store::request::{WriteId, WriteIds, WriteOutcome};
 
 /// What became of one write, as it moves with its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,26 +13,24 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
+use super::duplicates::Outcomes;
 use super::recent_writes::{END, RecentPage, RecentWrite};
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::retry::jittered;
-use crate::store::moving::puller::RETRY;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
-use crate::store::store::Store;
+use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::wire::{from_recent_write, to_recent_write};
 
-impl Store {
+impl Outcomes {
     /// Copies what a source knows of recent writes. Called when all of its pages were copied. False if
     /// the source is not ready. Blocks for a few calls.
-    pub(crate) fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
+    pub fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
         let mut place = Some(0);
         while let Some(at) = place {
-            let writes = self.peers.call(&source.location, |client| {
-                client.pull_writes(pull.into(), at)
-            });
-            let now = self.clock_ms();
+            let writes = self
+                .peers
+                .call(source, |client| client.pull_writes(pull.into(), at));
+            let now = self.view.clock_ms();
             match writes {
                 Ok(page) => {
                     if let Some(ago) = page.restored_for.filter(|ago| *ago >= 0) {
@@ -62,9 +60,8 @@ impl Store {
                     return true;
                 }
                 Err(e) => {
-                    let why = self.on_failed_call(source, &e);
-                    debug!("{} sends no writes yet: {why}", source.location);
-                    self.wait_for_change(self.changes(), jittered(RETRY));
+                    debug!("{} sends no writes yet: {e}", source.location);
+                    self.view.pause();
                     return false;
                 }
             }
@@ -74,15 +71,15 @@ impl Store {
 
     /// What became of recent writes of the keys that a puller owns and lacks, from that place on. None
     /// while this node is not ready to send.
-    pub(crate) fn writes_for(&self, pull: &Pull, place: u64) -> Option<wire::RecentWrites> {
-        let routing = self.routing().clone();
-        let filter = self.rebalance().transfer_filter(pull)?;
+    pub fn writes_for(&self, pull: &Pull, place: u64) -> Option<wire::RecentWrites> {
+        let routing = self.view.routing().clone();
+        let filter = self.view.rebalance().transfer_filter(pull)?;
         let wanted = |point| filter.includes(Key { bytes: b"", point });
         // Those that were under way before the puller became an owner. It gets the others itself.
-        if place == 0 && !self.are_finished(&self.unfinished_at(wanted)) {
+        if place == 0 && !self.lookup.are_finished(&self.unfinished_at(wanted)) {
             return None;
         }
-        let (mut writes, mut next, now) = (Vec::new(), Some(place), self.clock_ms());
+        let (mut writes, mut next, now) = (Vec::new(), Some(place), self.view.clock_ms());
         // In this order: what is confirmed meanwhile is in the second memory by then.
         if place < END {
             let page = self.recovered_writes.page(place, now, wanted);
@@ -92,7 +89,7 @@ impl Store {
         if let Some(place) = next.and_then(|next| next.checked_sub(END)) {
             let page = self.recent.page(place, now, wanted);
             // Afterwards: what is unfinished now may still get another outcome.
-            let unfinished = self.unfinished.versions();
+            let unfinished = self.storage.unfinished.versions();
             let is_finished = |write: &&RecentWrite| !unfinished.contains(&write.outcome.version);
             let finished = page.writes.iter().filter(is_finished);
             writes.extend(finished.map(|write| to_recent_write(write, false)));
@@ -100,7 +97,7 @@ impl Store {
         }
         let ago = self.restored_for().filter(|ago| *ago < ATTEMPT_LIFETIME_MS);
         // Not while it is isolated: the others may go on without this node.
-        self.is_current(&routing).then(|| wire::RecentWrites {
+        self.view.is_current(&routing).then(|| wire::RecentWrites {
             writes: Some(writes),
             next_place: next.map(|next| next as i64),
             restored_for: ago.map(|ago| ago as i64),
@@ -110,41 +107,78 @@ impl Store {
     /// The copies here of keys at these points whose writes may not be finished. Without those of
     /// processes that are gone, which are brought to all owners.
     fn unfinished_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
-        let routing = self.routing();
-        let coordinators = self.unfinished.coordinators().into_iter();
+        let routing = self.view.routing();
+        let coordinators = self.storage.unfinished.coordinators().into_iter();
         let coordinators = coordinators.filter(|node| !routing.is_gone(node));
-        let copies = coordinators.flat_map(|node| self.unfinished.of(&node).all());
+        let copies = coordinators.flat_map(|node| self.storage.unfinished.of(&node).all());
         let copies = copies.filter(|(_, copy)| wanted(Key::new(&copy.key).point));
         copies.map(|(_, copy)| (copy.key, copy.version)).collect()
     }
 
     /// The network starts again from what is on its disks. The processes that wrote that ended before those
     /// that read it began.
-    pub(crate) fn note_restore(&self) {
+    pub fn note_restore(&self) {
         self.restored_at.fetch_max(0, Relaxed);
     }
 
     /// How long ago the last process of before ended, in milliseconds, if there was one.
     fn restored_for(&self) -> Option<u64> {
         let at = u64::try_from(self.restored_at.load(Relaxed)).ok()?;
-        Some(self.clock_ms().saturating_sub(at))
+        Some(self.view.clock_ms().saturating_sub(at))
     }
 
     /// This node has copied all keys that it owns: the writes that the disks have of the versions in its
     /// table have taken effect.
-    pub(crate) fn confirm_recovered_writes(&self) {
+    pub fn confirm_recovered_writes(&self) {
         if self.recovered_writes.is_empty() {
             return;
         }
-        let (mut place, now) = (Some(0), self.clock_ms());
+        let (mut place, now) = (Some(0), self.view.clock_ms());
         while let Some(at) = place {
             let RecentPage { writes, next } = self.recovered_writes.page(at, now, |_| true);
-            let has_it =
-                |write: &&RecentWrite| self.table.has_version(write.point, write.outcome.version);
+            let has_it = |write: &&RecentWrite| {
+                self.storage
+                    .table
+                    .has_version(write.point, write.outcome.version)
+            };
             let confirmed = writes.iter().filter(has_it);
             confirmed.for_each(|write| self.recent.learn(write, now));
             place = next;
         }
         self.recovered_writes.clear();
     }
+}
+
+/// What became of a write, for a node that becomes an owner of its key.
+fn to_recent_write(write: &RecentWrite, is_from_disk: bool) -> wire::RecentWrite {
+    let WriteId { origin, number } = write.id;
+    let outcome = write.outcome;
+    wire::RecentWrite {
+        id: Some(wire::WriteId::new(origin, number, write.age_ms as i64)),
+        point: Some(write.point as i32),
+        version: Some(outcome.version),
+        existed: Some(outcome.existed),
+        differs: Some(outcome.is_unmet),
+        is_undone: Some(outcome.is_undone),
+        is_from_disk: Some(is_from_disk),
+    }
+}
+
+/// What another node knows of a write. Is it only from its disk?
+pub fn from_recent_write(write: wire::RecentWrite) -> (RecentWrite, bool) {
+    let id = write.id.unwrap_or_default();
+    let age = id.age.and_then(|age| u64::try_from(age).ok());
+    let outcome = WriteOutcome {
+        version: write.version.unwrap_or(0),
+        existed: write.existed.unwrap_or(false),
+        is_undone: write.is_undone.unwrap_or(false),
+        is_unmet: write.differs.unwrap_or(false),
+    };
+    let write_of = RecentWrite {
+        id: id.into(),
+        point: write.point.unwrap_or(0) as u32,
+        outcome,
+        age_ms: age.unwrap_or(0),
+    };
+    (write_of, write.is_from_disk.unwrap_or(false))
 }

@@ -15,15 +15,20 @@
 //! every key of its part that had a value during the scan. So a key that has one all the while is
 //! listed exactly once.
 
+use std::sync::Arc;
+
 use super::network_scan::{Network, NetworkScan};
 use super::scan::OVERHEAD;
+use crate::batches::fitting;
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::error::Error;
 use crate::location::Location;
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
 use crate::store::placement::Placement;
-use crate::store::store::Store;
-use crate::store::types::{Client, Refusal};
-use crate::sys::Instant;
+use crate::store::splits::refusals::Refusals;
+use crate::store::types::{Client, Refusal, call_deadline};
+use crate::sys::{Instant, Mutex};
 
 /// The most keys in a page of a node: the longest list in a message.
 const MAX_PAGE_KEYS: usize = 65_536;
@@ -54,13 +59,9 @@ impl Selection {
 
     fn leave_out_the_largest(&mut self) {
         self.keys.sort_unstable();
-        let mut bytes = 0;
-        let fits = |key: &&ListedKey| {
-            bytes += size(key);
-            bytes <= self.max_bytes
-        };
-        let fitting = self.keys.iter().take(self.max_keys).take_while(fits);
-        let left_out = self.keys.split_off(fitting.count().max(1));
+        let sizes = self.keys.iter().take(self.max_keys).map(size);
+        let count = fitting(sizes, self.max_bytes);
+        let left_out = self.keys.split_off(count);
         self.bytes -= left_out.iter().map(size).sum::<usize>();
         // A single key may be larger than a page.
         if let Some(first) = left_out.into_iter().next() {
@@ -101,9 +102,49 @@ pub(crate) fn list(
     Ok(KeyPage::new(selection.keys, selection.end))
 }
 
-impl Network for Store {
+/// Lists the keys of the network for clients that know one node only. Shared by threads.
+pub(crate) struct Lister {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    refusals: Arc<Refusals>,
+    /// Held while a page is read from all members, so that this is done for one caller at a time. Guards
+    /// nothing else, and no other request takes it.
+    listing: Mutex<()>,
+}
+
+impl Lister {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, refusals: &Arc<Refusals>) -> Lister {
+        Lister {
+            view: view.clone(),
+            peers: peers.clone(),
+            refusals: refusals.clone(),
+            listing: Mutex::default(),
+        }
+    }
+
+    /// A page of the keys of the network with that prefix, from `cursor` on. Blocks for some ten
+    /// seconds at most.
+    ///
+    /// # Errors
+    /// The limit is not positive; another listing takes long; a member does not answer in time.
+    pub fn list_keys(&self, prefix: &[u8], cursor: &[u8], limit: i32) -> Result<KeyPage, Refusal> {
+        self.refusals.admit_call()?;
+        let max_keys = usize::try_from(limit).unwrap_or(0).min(MAX_PAGE_KEYS);
+        if max_keys == 0 {
+            return Err(format!("a page of {limit} keys; at least 1 must fit it"));
+        }
+        let deadline = call_deadline();
+        let time = deadline.saturating_duration_since(Instant::now());
+        let permit = self.listing.try_lock_for(time);
+        let _permit = permit.ok_or("this node lists keys for others: ask again")?;
+        let limits = (max_keys, MAX_PAGE_BYTES);
+        list(self, (prefix, cursor), limits, || deadline).map_err(|e| e.to_string())
+    }
+}
+
+impl Network for Lister {
     fn placement(&self) -> Placement {
-        Placement::clone(self.routing().current())
+        Placement::clone(self.view.routing().current())
     }
 
     fn call<T>(
@@ -111,28 +152,7 @@ impl Network for Store {
         member: &Location,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        self.peers.call(member, body)
-    }
-}
-
-impl Store {
-    /// A page of the keys of the network with that prefix, from `cursor` on. Blocks for some ten
-    /// seconds at most.
-    ///
-    /// # Errors
-    /// The limit is not positive; another listing takes long; a member does not answer in time.
-    pub fn list_keys(&self, prefix: &[u8], cursor: &[u8], limit: i32) -> Result<KeyPage, Refusal> {
-        self.admit_call()?;
-        let max_keys = usize::try_from(limit).unwrap_or(0).min(MAX_PAGE_KEYS);
-        if max_keys == 0 {
-            return Err(format!("a page of {limit} keys; at least 1 must fit it"));
-        }
-        let deadline = Store::deadline();
-        let time = deadline.saturating_duration_since(Instant::now());
-        let permit = self.listing.try_lock_for(time);
-        let _permit = permit.ok_or("this node lists keys for others: ask again")?;
-        let limits = (max_keys, MAX_PAGE_BYTES);
-        list(self, (prefix, cursor), limits, || deadline).map_err(|e| e.to_string())
+        self.peers.ask(member, body)
     }
 }
 

@@ -2,20 +2,15 @@
 //!
 //! It answers where a key is read and which owners a write must reach. Requests load the
 //! current snapshot without a lock; every change of the rebalance publishes another one.
-//!
-//! Writes are counted by the epoch of their snapshot, so that a placement is drained only
-//! when every write that started before it has ended. A writer counts itself first and then
-//! checks that its snapshot is still the current one; the rebalance publishes first and then
-//! reads the count. In the total order of these four operations, either the writer sees the
-//! new snapshot, or the rebalance sees the writer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicUsize, fence};
+use std::sync::atomic::fence;
 
 use super::Phase;
 use super::sequence::WriteSequence;
+use super::ticket::{WriteEpoch, WriteTicket};
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
 
@@ -67,59 +62,6 @@ pub struct Routing {
     pub(super) epoch: Arc<WriteEpoch>,
     /// Numbers the writes that this process coordinates.
     pub(super) sequence: Arc<WriteSequence>,
-}
-
-/// Counts the writes in progress that started with one placement.
-#[derive(Debug, Default)]
-pub(super) struct WriteEpoch(AtomicUsize);
-
-impl WriteEpoch {
-    /// Are there writes in progress?
-    pub fn has_writes(&self) -> bool {
-        // After the snapshot of a later epoch was published: see the module.
-        fence(SeqCst);
-        self.0.load(SeqCst) > 0
-    }
-}
-
-/// A write in progress at its primary. It is counted until it is dropped.
-#[derive(Debug)]
-pub struct WriteTicket {
-    epoch: Arc<WriteEpoch>,
-    sequence: Arc<WriteSequence>,
-    /// The placements when it started.
-    placements: Arc<Vec<Arc<Placement>>>,
-    /// Other owners that have the write.
-    acked_by: Vec<NodeId>,
-}
-
-impl WriteTicket {
-    /// `node` has the write.
-    pub fn add_ack(&mut self, node: NodeId) {
-        self.acked_by.push(node);
-    }
-
-    /// Numbers the writes of the process that coordinates this one.
-    pub fn sequence(&self) -> &Arc<WriteSequence> {
-        &self.sequence
-    }
-
-    /// The owners must get another copy: they have none of it yet.
-    pub fn forget_acks(&mut self) {
-        self.acked_by.clear();
-    }
-
-    /// Does this ticket belong to an epoch before that of `routing`? Then the rebalance may
-    /// wait for its end.
-    pub fn is_older_than(&self, routing: &Routing) -> bool {
-        !Arc::ptr_eq(&self.epoch, &routing.epoch)
-    }
-}
-
-impl Drop for WriteTicket {
-    fn drop(&mut self) {
-        self.epoch.0.fetch_sub(1, SeqCst);
-    }
 }
 
 impl Routing {
@@ -402,6 +344,11 @@ impl Routing {
     pub fn has_one_placement_since(&self, write: &WriteTicket) -> bool {
         let ids = |all: &[Arc<Placement>]| all.iter().map(|p| p.id()).collect::<Vec<_>>();
         self.placements.len() == 1 && ids(&self.placements) == ids(&write.placements)
+    }
+
+    /// Did that write start in an earlier epoch? Then the rebalance may wait for its end.
+    pub fn is_later_than(&self, write: &WriteTicket) -> bool {
+        !Arc::ptr_eq(&write.epoch, &self.epoch)
     }
 
     /// Is that write still this process's to finish? If not, those that have copies finish it.

@@ -285,7 +285,7 @@ fn a_placement_is_drained_when_the_writes_that_started_before_have_ended() {
     );
     first.on_published();
     assert_eq!(first.phase(), Phase::Installed, "one has");
-    assert!(ticket.is_older_than(&first.routing()));
+    assert!(first.routing().is_later_than(&ticket));
     let later = keys
         .clone()
         .find_map(|key| first.routing().begin_write(key));

@@ -1,11 +1,12 @@
 //! `SplitLosses`: counts the values that were written in a split and superseded after it.
 //!
-//! Both sides of a split may write a key. When they meet, the larger version wins, and nodes that
-//! get a losing value, or lose their own, note the key. When all is settled, one node counts it:
-//! the node that wrote the losing value, if it is an owner of the key still, because it cannot get
-//! the winning value without losing its own; or else the primary, which copies from all former
-//! owners. What was written shortly before the split was noticed counts too, because the other
-//! side may not have got it.
+//! Both sides of a split may write a key. When they meet, the larger version wins. Every node that sees
+//! both versions records the key. Writes from shortly before the split was noticed count too, because
+//! the other side may not have got them.
+//!
+//! When all is settled, exactly one node counts the key. That is the writer of the losing value, if it
+//! still owns the key: it has seen both versions for certain. Otherwise it is the primary, which has copied
+//! from all former owners.
 //!
 //! A member that hung was out of reach too, and returns with older values, but none of them was
 //! lost. In a split *both* sides go on: to write a key, a side declares its owners on the other side
@@ -15,11 +16,18 @@
 //! winning value comes to them as a client's write.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+
+use log::{debug, warn};
 
 use crate::location::Location;
-use crate::store::placement::{NodeId, Placement};
-use crate::store::versions::{writer_of, written_at};
+use crate::node::Node;
+use crate::plural::counted;
+use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::rebalance::Routing;
+use crate::store::table::Table;
+use crate::store::versions::{Entry, writer_of, written_at};
 use crate::sys::Mutex;
 
 /// The time in which a member is declared down, in milliseconds.
@@ -42,6 +50,35 @@ pub struct SplitLosses {
 }
 
 impl SplitLosses {
+    /// Notices when a split begins, and logs what it has cost when it is over. Called when the members have
+    /// changed. Where splits stop a store, they cost nothing.
+    pub(crate) fn update(&self, node: &Node, routing: &Routing) {
+        if node.silent_count() > 0 && !routing.stops_on_split() {
+            self.note_members(|| node.members().iter().map(Into::into).collect());
+            self.begin(node.time());
+        } else if routing.is_settled() {
+            let was_split = self.began_before(node.cut_off_at());
+            let lost = self.end(|point, writer| {
+                was_split && routing.counts_loss(point, self.writer_in(routing.current(), writer))
+            });
+            if lost > 0 {
+                let lost = counted(lost, "key");
+                warn!(
+                    "{lost} lost a value that was written in the split: a larger version was \
+                     written on the other side"
+                );
+            }
+        }
+    }
+
+    /// Compares another node's entry with that in the table.
+    pub(crate) fn compare(&self, table: &Table, key: Key<'_>, entry: &Entry) {
+        let held = table.version(key).unwrap_or(entry.version);
+        if self.note(key.point, held, entry.version) {
+            debug!("{key}: a value that was written in the split is superseded");
+        }
+    }
+
     /// Members went out of reach, and were noticed now.
     pub fn begin(&self, now: i64) {
         let since = now - DETECTION_MS;
@@ -50,7 +87,7 @@ impl SplitLosses {
     }
 
     /// Remembers the members, unless the split has begun already.
-    pub(crate) fn note_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
+    fn note_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
         if self.since.load(Relaxed) == 0 {
             let named = |node: NodeId| (writer_of(node.writer_id().into()), node.location);
             let members = members().into_iter().map(named).collect();
@@ -59,7 +96,7 @@ impl SplitLosses {
     }
 
     /// The number that a writer of the split has in this placement: it returns with a new generation.
-    pub(crate) fn writer_in(&self, placement: &Placement, writer: u16) -> u16 {
+    fn writer_in(&self, placement: &Placement, writer: u16) -> u16 {
         let members = self.members.lock();
         let is_it = |node: &&NodeId| members.get(&writer) == Some(&node.location);
         let node = placement.members().find(is_it);
@@ -67,7 +104,7 @@ impl SplitLosses {
     }
 
     /// Had the split begun at that time?
-    pub(crate) fn began_before(&self, time: i64) -> bool {
+    fn began_before(&self, time: i64) -> bool {
         self.since.load(Relaxed) <= time
     }
 

@@ -1,79 +1,116 @@
-//! Splits: what a node tells of one that it is in, or has been in.
+//! `Refusals`: what a node refuses because other members are not there.
 //!
-//! A member that is down and may be running (see [`membership`](crate::membership)) may serve
-//! clients on the other side of a split. By default both sides go on. While as many members as
-//! there are copies are silent, a key that this side does not have may be on the other one. After
-//! the split the larger version of each key wins, and the losses are counted ([`losses`](super::losses)).
-//!
-//! With `--on-split stop` a node serves only with a lease of the [`consensus`](crate::store::consensus). While
-//! a member runs an older program, a thread asks for confirmations instead ([`quorum`](super::quorum)).
+//! * Every call, on the side of a split that stops, and while a restart from disks waits for members.
+//! * To say that a key is missing, while so many members are out of reach that they may have all its copies.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use log::{debug, warn};
+use log::warn;
 
-use crate::diststore::TStoreSyncClient;
+use super::confirmations::Confirmations;
 use crate::location::Location;
-use crate::parallel::parallel_map;
 use crate::plural::counted;
+use crate::store::cluster::throttle::Throttle;
+use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
-use crate::store::placement::{Key, NodeId};
+use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
-use crate::store::store::Store;
 use crate::store::types::Refusal;
-use crate::store::versions::Entry;
 use crate::sys::Instant;
-
-/// The pause between two rounds, and when there are too few confirmations.
-const INTERVAL: Duration = Duration::from_millis(250);
-const RETRY: Duration = Duration::from_millis(20);
-
-/// The pause while the network goes on in splits, unless that changes.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long it takes at most to find out that the process of a silent member has ended, if a member on
 /// its host can tell.
 const PROOF_TIME: Duration = Duration::from_millis(500);
 
-/// Members asked at the same time.
-const PARALLEL: usize = 32;
-
 /// Why a node without a quorum refuses.
 const STOPPED: &str = "this node does not reach more than half of the members, and the network stops in a \
                        split: ask a node on the other side";
 
-impl Store {
-    /// Notes when a split begins for this node, and tells what it has cost when it is over. Called
-    /// when the members have changed. Where splits stop a store, they cost nothing.
-    pub(crate) fn note_split(&self) {
-        let routing = self.routing();
-        self.note_members(&routing);
-        if self.node.silent_count() > 0 && !routing.stops_on_split() {
-            let members = || self.node.members().iter().map(Into::into).collect();
-            self.losses.note_members(members);
-            self.losses.begin(self.node.time());
-        } else if routing.is_settled() {
-            let was_split = self.losses.began_before(self.node.cut_off_at());
-            let lost = self.losses.end(|point, writer| {
-                was_split
-                    && routing.counts_loss(point, self.losses.writer_in(routing.current(), writer))
-            });
-            if lost > 0 {
-                let lost = counted(lost, "key");
-                warn!(
-                    "{lost} lost a value that was written in the split: a larger version was \
-                     written on the other side"
-                );
-            }
+/// How long a node that starts gives the members that it knew to answer. Until it has heard them, a
+/// network that runs looks the same as one that has ended.
+const SEARCH_TIME: Duration = Duration::from_secs(3);
+
+/// Decides whether a call of a client is admitted. Shared by threads.
+pub(crate) struct Refusals {
+    view: Arc<View>,
+    throttle: Arc<Throttle>,
+    confirmations: Arc<Confirmations>,
+    /// How many members there were when none was out of reach. 0 before this node has settled.
+    members_before_split: AtomicUsize,
+    /// Until then the members that this node knew have time to answer before it calls them missing.
+    searches_until: OnceLock<Instant>,
+}
+
+impl Refusals {
+    pub fn new(
+        view: &Arc<View>,
+        throttle: &Arc<Throttle>,
+        confirmations: &Arc<Confirmations>,
+    ) -> Arc<Refusals> {
+        Arc::new(Refusals {
+            view: view.clone(),
+            throttle: throttle.clone(),
+            confirmations: confirmations.clone(),
+            members_before_split: AtomicUsize::default(),
+            searches_until: OnceLock::default(),
+        })
+    }
+
+    /// Counts a client's call. May this node keep its caller waiting? Blocks only just after the start.
+    ///
+    /// # Errors
+    /// Too few members have confirmed it for a second, or are there to restore the network.
+    pub fn admit_call(&self) -> Result<(), Refusal> {
+        self.throttle.record_call();
+        let is_agreed = self.view.routing().is_agreed();
+        if is_agreed && let awaited @ [_, ..] = &self.view.agreement.awaited()[..] {
+            return Err(format!("{STOPPED}; {}", waits_for(awaited)));
         }
+        self.check_restore()?;
+        match !is_agreed && self.confirmations.are_lost() {
+            false => Ok(()),
+            true => Err(STOPPED.into()),
+        }
+    }
+
+    /// May this node say that a key is missing?
+    ///
+    /// # Errors
+    /// Enough members are silent to hold all copies of it.
+    pub fn check_missing(&self) -> Result<(), Refusal> {
+        let silent = self.view.node.silent_count();
+        // There were no more copies than members.
+        let copies = self.members_before_split.load(Relaxed).max(1);
+        let routing = self.view.routing();
+        // Where members are agreed upon, nobody answers for such a key.
+        match routing.replicas().filter(|_| !routing.is_agreed()) {
+            Some(replicas) if silent >= replicas.min(copies) => Err(format!(
+                "keys may be on the other side of a split, at {} out of reach (see storestatus)",
+                counted(silent, "member")
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// [`check_missing`](Refusals::check_missing) for a caller that can wait. While a member has just become
+    /// silent its process may have ended, and is no reason to refuse then.
+    pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), Refusal> {
+        let is_new = |(_, time): &(Location, Duration)| *time < PROOF_TIME;
+        while self.check_missing().is_err()
+            && self.view.node.silent().iter().any(is_new)
+            && self.view.pause_until(deadline)
+        {}
+        self.check_missing()
     }
 
     /// Remembers how many members there were before the first became silent. A node that has joined
     /// since counts those of the last settled placement that it has heard of.
-    pub(crate) fn note_members(&self, routing: &Routing) {
-        let silent = self.silent_locations();
+    pub fn note_members(&self, routing: &Routing) {
+        let silent = self.view.silent_locations();
         if silent.is_empty() {
             if routing.is_settled() {
                 let members = routing.current().members().len();
@@ -88,165 +125,52 @@ impl Store {
         }
     }
 
-    /// May this node say that a key is missing?
+    /// Are more than half of the members out of reach?
+    pub fn is_smaller_side(&self) -> bool {
+        2 * self.view.node.silent_count() > self.members_before_split.load(Relaxed)
+    }
+
+    /// Tells which members are missing to restore the network, if they are others than before.
+    pub fn tell_missing(&self, told: &mut Vec<NodeId>) {
+        let routing = self.view.routing();
+        if routing.missing() != told.as_slice() && Instant::now() >= self.end_of_search() {
+            *told = routing.missing().to_vec();
+            if !told.is_empty() {
+                warn!("{}", waiting_for(told));
+            }
+        }
+    }
+
+    /// Does the network run, or can it be restored? Blocks until the end of the search at most.
     ///
     /// # Errors
-    /// Enough members are silent to hold all copies of it.
-    pub(crate) fn check_missing(&self) -> Result<(), Refusal> {
-        let silent = self.node.silent_count();
-        // There were no more copies than members.
-        let copies = self.members_before_split.load(Relaxed).max(1);
-        let routing = self.routing();
-        // Where members are agreed upon, nobody answers for such a key.
-        match routing.replicas().filter(|_| !routing.is_agreed()) {
-            Some(replicas) if silent >= replicas.min(copies) => Err(format!(
-                "keys may be on the other side of a split, at {} out of reach (see storestatus)",
-                counted(silent, "member")
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    /// [`check_missing`](Store::check_missing) for a caller that can wait. While a member has just become
-    /// silent its process may have ended, and is no reason to refuse then.
-    pub(crate) fn wait_for_missing(&self, deadline: Instant) -> Result<(), Refusal> {
-        let is_new = |(_, time): &(Location, Duration)| *time < PROOF_TIME;
-        while self.check_missing().is_err()
-            && self.node.silent().iter().any(is_new)
-            && self.pause_until(deadline)
-        {}
-        self.check_missing()
-    }
-
-    /// Another node has this entry for the key.
-    pub(crate) fn note_loss(&self, key: Key<'_>, entry: &Entry) {
-        let held = self.table.version(key).unwrap_or(entry.version);
-        if self.losses.note(key.point, held, entry.version) {
-            debug!("{key}: a value that was written in the split is superseded");
-        }
-    }
-
-    /// May this node serve, as far as splits are concerned? Never blocks.
-    pub(crate) fn has_quorum(&self) -> bool {
-        let routing = self.routing();
-        match routing.is_agreed() {
-            true => self.consensus.has_lease(routing.me()),
-            false => self.clock_ms() < self.quorum_until.load(Relaxed),
-        }
-    }
-
-    /// Counts a client's call. May this node keep its caller waiting? Blocks only just after the start.
-    ///
-    /// # Errors
-    /// Too few members have confirmed it for a second, or are there to restore the network.
-    pub(crate) fn admit_call(&self) -> Result<(), Refusal> {
-        self.throttle.record_call();
-        let is_agreed = self.routing().is_agreed();
-        if is_agreed && let awaited @ [_, ..] = &self.consensus.awaited()[..] {
-            return Err(format!("{STOPPED}; {}", waits_for(awaited)));
-        }
-        self.check_restore()?;
-        match !is_agreed && self.refuses_calls.load(Relaxed) {
-            false => Ok(()),
-            true => Err(STOPPED.into()),
-        }
-    }
-
-    /// Replies to a member that asks for a confirmation. Never blocks.
-    pub(crate) fn confirm(&self, member: &NodeId, placement_id: u64) -> bool {
-        let (routing, silent) = (self.routing(), self.silent_locations());
-        let asked = (member, placement_id);
-        let mut quorum = self.quorum.lock();
-        self.consensus.standing().is_none()
-            && self.is_latest(&routing)
-            && quorum.confirm(self.clock_ms(), asked, &routing, &silent)
-    }
-
-    fn needs_confirmations(&self) -> bool {
-        let routing = self.routing();
-        routing.stops_on_split() && !routing.is_agreed()
-    }
-
-    /// The members that may be on the other side of a split, or that this node waits for.
-    pub(crate) fn out_of_reach(&self) -> BTreeSet<Location> {
-        let awaited = self.rebalance().awaited();
-        let all = [self.silent_locations(), self.consensus.awaited(), awaited];
-        all.into_iter().flatten().collect()
-    }
-
-    fn silent_locations(&self) -> Vec<Location> {
-        let silent = self.node.silent().into_iter();
-        silent.map(|(location, _)| location).collect()
-    }
-
-    /// The thread that asks for confirmations, until the store stops.
-    pub(crate) fn quorum_loop(&self) {
-        while !self.is_stopped() {
-            let changes = self.changes();
-            if !self.needs_confirmations() {
-                self.wait_for_change(changes, IDLE_INTERVAL);
-                continue;
+    /// Too many members are missing.
+    fn check_restore(&self) -> Result<(), Refusal> {
+        loop {
+            let missing = self.view.routing().missing().to_vec();
+            if missing.is_empty() {
+                return Ok(());
             }
-            self.ask_for_confirmations();
-            let pause = if self.has_quorum() { INTERVAL } else { RETRY };
-            let asked = self.routing().current().id();
-            let until = Instant::now() + pause;
-            while self.routing().current().id() == asked && Instant::now() < until {
-                self.rest(RETRY);
+            if !self.view.pause_until(self.end_of_search()) {
+                return Err(waiting_for(&missing));
             }
         }
     }
 
-    fn ask_for_confirmations(&self) {
-        let routing = self.routing().clone();
-        let current = routing.current();
-        let all = routing.placements().iter().flat_map(|p| p.members());
-        let mut peers: Vec<&NodeId> = all.filter(|node| *node != routing.me()).collect();
-        peers.sort_unstable();
-        peers.dedup();
-        peers.retain(|node| !routing.is_gone(node));
-        self.update_quorum();
-        parallel_map(&peers, PARALLEL, |peer| {
-            let asked_at = self.clock_ms();
-            let confirmed = self.quorum_calls.call(&peer.location, |client| {
-                client.confirm(routing.me().into(), current.id() as i64)
-            });
-            match confirmed {
-                Ok(true) => {
-                    let mut quorum = self.quorum.lock();
-                    quorum.record(asked_at, (*peer).clone(), current.clone());
-                    drop(quorum);
-                    self.update_quorum();
-                }
-                Ok(false) => debug!("{} does not confirm this node", peer.location),
-                Err(e) => debug!("{e}"),
-            }
-        });
+    /// When the members that have not answered are called missing.
+    fn end_of_search(&self) -> Instant {
+        *self
+            .searches_until
+            .get_or_init(|| Instant::now() + SEARCH_TIME)
     }
+}
 
-    /// Computes until when this node may serve.
-    pub(crate) fn update_quorum(&self) {
-        if self.routing().is_agreed() {
-            // If an older node joins, the wait for confirmations begins again.
-            self.quorum.lock().forget_loss();
-            self.refuses_calls.store(false, Relaxed);
-        }
-        if !self.needs_confirmations() {
-            return;
-        }
-        let (routing, silent) = (self.routing(), self.silent_locations());
-        let mut quorum = self.quorum.lock();
-        let until = quorum.until(self.clock_ms(), &routing, &silent);
-        self.quorum_until.store(until, Relaxed);
-        let refuses = quorum.is_lost(self.clock_ms(), until);
-        drop(quorum);
-        self.rebalance().set_quorum(self.has_quorum());
-        match (self.refuses_calls.swap(refuses, Relaxed), refuses) {
-            (false, true) => {
-                warn!("this node does not reach more than half of the members: it stops")
-            }
-            (true, false) => warn!("this node reaches more than half of the members again"),
-            _ => (),
-        }
-    }
+/// Why nobody is served while these members are missing.
+fn waiting_for(missing: &[NodeId]) -> String {
+    let nodes = missing.iter().map(|node| node.location.to_string());
+    format!(
+        "the network starts again from its disks and waits for more of its members: start {} (or \
+         see --force-bootstrap)",
+        nodes.collect::<Vec<_>>().join(", ")
+    )
 }

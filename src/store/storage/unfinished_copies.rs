@@ -1,21 +1,17 @@
 //! `UnfinishedCopies`: copies at this node of writes that may not be finished.
 //!
-//! An owner gets a copy before the write is acknowledged. Nobody may read it yet: the primary
-//! still shows the entry before, and the copy may never reach the other owners. So the owner
-//! keeps the copy and marks it as unfinished, in the table and here, with the sequence number
-//! that the primary gave to the write. With each batch of copies the primary also sends the
-//! smallest number that is not finished: what is below can be read.
+//! An owner gets a copy before the write is acknowledged. Nobody may read it yet, because it may never
+//! reach the other owners. So it is marked as unfinished, in the table and here.
 //!
-//! Who reads an unfinished copy asks the primary, and waits. If the primary is gone, the owner
-//! brings the copy to all owners itself and finishes it. This is how Hermes replays writes
-//! (Katsarakis et al., "Hermes: a Fast, Fault-Tolerant and Linearizable Replication Protocol",
-//! ASPLOS 2020, section 3).
+//! A primary numbers its writes. With each batch of copies it tells up to which number they are finished,
+//! and the marks of those are removed. A read that finds a mark asks the primary and waits (`lookup`). If
+//! the primary is gone, the owner finishes the write itself (`copies::replay`).
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use crate::store::once::recent_writes::{WriteId, WriteOutcome};
 use crate::store::placement::NodeId;
+use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::table::Held;
 use crate::store::versions::Entry;
 use crate::sys::{ArcMutexGuard, Mutex, RawMutex};

@@ -6,37 +6,32 @@
 //! received, whatever has changed meanwhile.
 //!
 //! A copy that a primary sends is *unfinished* at first: it must not be read before the write is
-//! finished (`copies::unfinished`).
+//! finished (`storage::unfinished_copies`).
 //!
 //! A key and its value are one allocation. With its share of the tree's nodes a small key
 //! costs about 100 bytes beyond its own.
 
-use std::cell::Cell;
-use std::cmp::Ordering;
+mod pages;
+mod row;
+
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use self::row::estimated_size;
 use crate::store::placement::Key;
-use crate::store::versions::{Entry, Value, written_at};
+use crate::store::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
+
+pub use self::pages::{BUCKETS, Page, bucket_of};
+pub(crate) use self::pages::{PAGE, SMALL_PAGE};
+pub(crate) use self::row::Row;
+pub use self::row::Tombstone;
 
 /// Stripes of a table: enough that threads rarely meet in one, few enough that an empty
 /// table is small.
 pub const STRIPES: usize = 256;
-
-/// Estimated bytes of a key beyond itself and its value.
-const OVERHEAD: usize = 100;
-
-/// The most bytes of one page for another node or a client.
-pub(super) const PAGE: usize = 1024 * 1024;
-
-/// The same while clients keep the source busy: copying it takes about a millisecond.
-pub(super) const SMALL_PAGE: usize = 128 * 1024;
-
-/// The most keys scanned for such a page, so that it does not take long.
-pub(super) const SCAN_LIMIT: usize = 50_000;
 
 /// The most keys that are counted one by one.
 pub(super) const COUNTED: usize = 50_000;
@@ -46,9 +41,6 @@ const PROBES: usize = 64;
 
 /// The most keys scanned while one stripe is locked: about 50 µs.
 const LOCKED_SCAN: usize = 512;
-
-/// The parts of a stripe, by points, that two nodes compare.
-pub const BUCKETS: usize = 256;
 
 /// Where the copy of a table resumes: after this key of this stripe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -64,19 +56,6 @@ impl Cursor {
     pub fn place(&self) -> (usize, Option<Key<'_>>) {
         (self.stripe, self.after.as_deref().map(Key::new))
     }
-}
-
-/// Some entries of a table, and where to continue.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Page {
-    /// Keys with their entries.
-    pub entries: Vec<(Vec<u8>, Entry)>,
-    /// The keys and versions of those that are not finished.
-    pub unfinished: Vec<(Vec<u8>, i64)>,
-    /// Buckets of the stripe without entries here, because the puller has the same.
-    pub same: Vec<usize>,
-    /// Where the next page starts. None after the last one.
-    pub next: Option<Cursor>,
 }
 
 /// What a table has for a key.
@@ -97,15 +76,6 @@ pub enum Applied {
     Known(bool),
     /// The table has this larger version.
     Older(i64),
-}
-
-/// A tombstone, as a sweep sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tombstone {
-    /// When the key was deleted, in milliseconds since 1970 by the clock of the primary.
-    pub deleted_at: i64,
-    /// How many sweeps that count the age have passed it.
-    pub age: u8,
 }
 
 /// The keys that one node holds. Methods may be called from any thread; none holds a lock for
@@ -216,38 +186,11 @@ impl Table {
         estimated_size(key, entry).saturating_sub(held)
     }
 
-    /// The entries that `wanted` selects, from `cursor` on and before the stripe `end`: at least one
-    /// row is scanned, then as many as `max_bytes` of entries and 50,000 rows allow. Stripes for
-    /// which `may_be_wanted` is false, by the points of their keys, are skipped.
-    pub fn page(
-        &self,
-        cursor: &Cursor,
-        max_bytes: usize,
-        end: usize,
-        may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
-        wanted: impl Fn(Key<'_>) -> bool,
-    ) -> Page {
-        let mut page = Page::default();
-        let (mut bytes, mut scanned) = (0, 0);
-        page.next = self.walk(cursor, end, may_be_wanted, |row| {
-            scanned += 1;
-            if wanted(row.key()) {
-                bytes += row.size();
-                page.entries.push((row.key().bytes.into(), row.entry()));
-                if row.is_unfinished.get() {
-                    page.unfinished.push((row.key().bytes.into(), row.version));
-                }
-            }
-            bytes < max_bytes && scanned < SCAN_LIMIT
-        });
-        page
-    }
-
     /// Visits the rows from `cursor` on and before the stripe `end`, in short parts, as long as
     /// `visit` returns true. Returns where to continue. Stripes for which `may_be_wanted` is false,
     /// by the points of their keys, are skipped. `visit` is called while the stripe is locked, and
     /// must be quick.
-    pub(super) fn walk(
+    fn walk(
         &self,
         cursor: &Cursor,
         end: usize,
@@ -279,36 +222,6 @@ impl Table {
             };
         }
         next
-    }
-
-    /// For each bucket of a stripe, a digest of the rows in it that `wanted` selects. Those of two
-    /// nodes are equal if they have the same finished versions of the same points.
-    pub fn digests(&self, stripe: usize, wanted: impl Fn(Key<'_>) -> bool) -> Vec<u64> {
-        let mut digests = vec![0_u64; BUCKETS];
-        self.each_row(stripe, |row| {
-            if wanted(row.key()) {
-                let version = row.version ^ -i64::from(row.is_unfinished.get());
-                let digest = mix(version as u64 ^ mix(row.point.into()));
-                let sum = &mut digests[bucket_of(row.point)];
-                *sum = sum.wrapping_add(digest);
-            }
-        });
-        digests
-    }
-
-    /// The keys and entries of one stripe that `wanted` selects.
-    pub fn rows_of(
-        &self,
-        stripe: usize,
-        wanted: impl Fn(Key<'_>) -> bool,
-    ) -> Vec<(Vec<u8>, Entry)> {
-        let mut rows = Vec::new();
-        self.each_row(stripe, |row| {
-            if wanted(row.key()) {
-                rows.push((row.key().bytes.to_vec(), row.entry()));
-            }
-        });
-        rows
     }
 
     /// Takes the rows of another table over, where they are newer.
@@ -463,18 +376,6 @@ pub fn stripe_at(point: u32) -> usize {
     (point >> 24) as usize
 }
 
-/// The bucket of its stripe of the keys at a point.
-pub fn bucket_of(point: u32) -> usize {
-    (point >> 16) as usize % BUCKETS
-}
-
-/// Spreads a number over all bits, always in the same way: the finalizer of SplitMix64.
-fn mix(number: u64) -> u64 {
-    let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ number >> 31
-}
-
 /// The points of the keys of a stripe.
 fn points_of(stripe: usize) -> RangeInclusive<u32> {
     let first = (stripe as u32) << 24;
@@ -486,132 +387,6 @@ fn next_stripe(stripe: usize) -> Option<Cursor> {
     let stripe = stripe + 1;
     (stripe < STRIPES).then_some(Cursor { stripe, after })
 }
-
-/// The estimated bytes of an entry in a table.
-fn estimated_size(key: Key<'_>, entry: &Entry) -> usize {
-    key.bytes.len() + entry.value_len() + OVERHEAD
-}
-
-/// A key with its entry in one allocation, or a key alone to search by. Rows are ordered like
-/// their keys: most comparisons are decided by the points, without reading the bytes.
-#[derive(Debug)]
-pub(super) struct Row<'a> {
-    point: u32,
-    pub version: i64,
-    pub is_tombstone: bool,
-    is_unfinished: Cell<bool>,
-    /// Sweeps that count the age and have passed the row.
-    age: Cell<u8>,
-    bytes: Bytes<'a>,
-}
-
-#[derive(Debug)]
-enum Bytes<'a> {
-    /// A key with its value, which is empty in a tombstone.
-    Stored(Value),
-    /// A key to search by.
-    Wanted(&'a [u8]),
-}
-
-impl<'a> Row<'a> {
-    /// The entry of a key of at most 4 GiB.
-    fn new(key: Key<'_>, entry: Entry) -> Row<'a> {
-        let Entry { version, value } = entry;
-        let is_tombstone = value.is_none();
-        let value = value.unwrap_or_else(|| Value::of(key.bytes, b""));
-        Row {
-            point: key.point,
-            version,
-            is_tombstone,
-            is_unfinished: Cell::new(false),
-            age: Cell::new(0),
-            bytes: Bytes::Stored(value.with_key(key.bytes)),
-        }
-    }
-
-    /// Searches for the row of that key.
-    fn wanted(key: Key<'a>) -> Row<'a> {
-        Row {
-            point: key.point,
-            version: 0,
-            is_tombstone: true,
-            is_unfinished: Cell::new(false),
-            age: Cell::new(0),
-            bytes: Bytes::Wanted(key.bytes),
-        }
-    }
-
-    pub fn key(&self) -> Key<'_> {
-        let bytes = match &self.bytes {
-            Bytes::Stored(value) => value.key(),
-            Bytes::Wanted(bytes) => bytes,
-        };
-        let point = self.point;
-        Key { bytes, point }
-    }
-
-    pub fn entry(&self) -> Entry {
-        Entry {
-            version: self.version,
-            value: self.value().cloned(),
-        }
-    }
-
-    /// The value. None in a tombstone.
-    pub fn value(&self) -> Option<&Value> {
-        match &self.bytes {
-            Bytes::Stored(value) if !self.is_tombstone => Some(value),
-            _ => None,
-        }
-    }
-
-    /// When the value expires, if it does.
-    pub fn expires_at(&self) -> Option<i64> {
-        self.value()?.expires_at()
-    }
-
-    fn tombstone(&self) -> Option<Tombstone> {
-        self.is_tombstone.then(|| Tombstone {
-            deleted_at: written_at(self.version),
-            age: self.age.get(),
-        })
-    }
-
-    /// Its write is finished: it may be read.
-    pub fn is_finished(&self) -> bool {
-        !self.is_unfinished.get()
-    }
-
-    /// The estimated bytes in a table.
-    fn size(&self) -> usize {
-        let length = match &self.bytes {
-            Bytes::Stored(value) => value.size(),
-            Bytes::Wanted(bytes) => bytes.len(),
-        };
-        length + OVERHEAD
-    }
-}
-
-impl Ord for Row<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let by_point = self.point.cmp(&other.point);
-        by_point.then_with(|| self.key().bytes.cmp(other.key().bytes))
-    }
-}
-
-impl PartialOrd for Row<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Row<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Row<'_> {}
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,10 @@
 //! Cases of the table.
 
+use super::row::OVERHEAD;
 use super::*;
 use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
+use crate::store::versions::Value;
 
 fn entry(version: i64, value: &str) -> Entry {
     Entry {

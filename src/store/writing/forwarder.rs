@@ -2,18 +2,16 @@
 //! one call, also if that is this process. Used by nodes, and by clients that know the ring.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::primary_clocks::PrimaryClocks;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::batcher::{Batcher, Item, OnReply};
-use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
-use crate::store::copies::key_writes::{WriteReply, WriteRequest};
 use crate::store::placement::NodeId;
-use crate::store::types::{PRIMARY_TIMEOUTS, SplitStoreClient, split_client};
+use crate::store::request::{SentTo, WriteReply, WriteRequest};
+use crate::store::types::SplitStoreClient;
 use crate::store::wire::from_request;
 use crate::sys::Instant;
 
@@ -28,90 +26,74 @@ type OnFailedCall = dyn Fn(&Location, &Error) + Send + Sync;
 
 /// Forwards writes. Shared by threads.
 pub(crate) struct WriteForwarder {
-    calls: Batcher<ForwardedWrite, WriteReply>,
-    primaries: Arc<Primaries>,
+    calls: Batcher<WriteRequest, WriteReply>,
 }
 
 /// Other processes.
 struct Primaries {
-    pool: Pool<SplitStoreClient>,
+    pool: Arc<Pool<SplitStoreClient>>,
     clocks: PrimaryClocks,
     on_failed: Box<OnFailedCall>,
 }
 
-/// A write for its primary.
-pub(crate) struct ForwardedWrite {
-    pub primary: NodeId,
-    pub request: WriteRequest,
+/// The process that an attempt is for.
+fn primary_of(attempt: &WriteRequest) -> &NodeId {
+    match &attempt.sent_to {
+        SentTo::Primary(primary) => primary,
+        _ => unreachable!("only attempts at a primary are forwarded"),
+    }
 }
 
-impl Item for ForwardedWrite {
+impl Item for WriteRequest {
     fn size(&self) -> usize {
-        let value = self.request.value.as_ref().map_or(0, |value| value.len());
-        self.request.key.len() + value + OVERHEAD
+        let value = self.value.as_ref().map_or(0, |value| value.len());
+        self.key.len() + value + OVERHEAD
     }
 
     /// All writes of a message are for the same process.
-    fn can_join(&self, first: &ForwardedWrite) -> bool {
-        self.primary == first.primary
+    fn can_join(&self, first: &WriteRequest) -> bool {
+        self.sent_to == first.sent_to
     }
 }
 
 impl WriteForwarder {
-    /// A forwarder that connects by `dialer`. `execute` executes writes whose primary is this process,
+    /// A forwarder that calls by `pool`. `execute` executes writes whose primary is this process,
     /// after it has called its last argument, and returns None for others.
     pub fn new(
-        dialer: &Dialer,
+        pool: Arc<Pool<SplitStoreClient>>,
         on_failed: impl Fn(&Location, &Error) + Send + Sync + 'static,
-        execute: impl Fn(&NodeId, &[ForwardedWrite], &dyn Fn()) -> Option<Vec<WriteReply>>
+        execute: impl Fn(&NodeId, &[WriteRequest], &dyn Fn()) -> Option<Vec<WriteReply>>
         + Send
         + Sync
         + 'static,
     ) -> WriteForwarder {
-        let primaries = Arc::new(Primaries {
-            pool: Pool::new(dialer.clone(), split_client, PRIMARY_TIMEOUTS),
+        let others = Primaries {
+            pool,
             clocks: PrimaryClocks::default(),
             on_failed: Box::new(on_failed),
-        });
-        let others = primaries.clone();
-        let call = move |_: &Location, writes: &[ForwardedWrite], on_sent: &dyn Fn()| {
-            let primary = &writes[0].primary;
+        };
+        let call = move |_: &Location, writes: &[WriteRequest], on_sent: &dyn Fn()| {
+            let primary = primary_of(&writes[0]);
             let executed = execute(primary, writes, on_sent);
             executed.unwrap_or_else(|| others.write(primary, writes, on_sent))
         };
         let calls = Batcher::new(MAX_BATCH, call);
-        WriteForwarder { calls, primaries }
+        WriteForwarder { calls }
     }
 
     /// Sends writes to their primaries, all at the same time. No reply to one that may or may not
     /// have been executed. Blocks for the timeouts of a call, three times if the clock of a
     /// primary is not known and a call is in flight.
-    pub fn send(&self, writes: Vec<ForwardedWrite>) -> Vec<Option<WriteReply>> {
-        let write = |write: ForwardedWrite| (write.primary.location.clone(), write);
+    pub fn send(&self, writes: Vec<WriteRequest>) -> Vec<Option<WriteReply>> {
+        let write = |write: WriteRequest| (primary_of(&write).location.clone(), write);
         self.calls.call(writes.into_iter().map(write).collect())
     }
 
-    /// Sends writes to their primaries. `on_reply` gets no reply to one that may or may not have been
-    /// executed, and must not block. Never blocks, or if it `may_call`, for one call.
-    pub fn start(&self, writes: Vec<(ForwardedWrite, OnReply<WriteReply>)>, may_call: bool) {
-        let write = |(write, on_reply): (ForwardedWrite, _)| {
-            (write.primary.location.clone(), write, on_reply)
-        };
-        let writes = writes.into_iter().map(write).collect();
-        match may_call {
-            true => self.calls.submit(writes),
-            false => self.calls.post(writes),
-        }
-    }
-
-    /// The nodes to which a call has been in progress for longer than `time`.
-    pub fn slow(&self, time: Duration) -> Vec<Location> {
-        self.primaries.pool.slow(time)
-    }
-
-    /// Closes the connections to a node that is gone. Calls in progress fail.
-    pub fn close(&self, location: &Location) {
-        self.primaries.pool.close_all(location);
+    /// Sends a write to its primary. `on_reply` gets no reply if it may or may not have been executed, and
+    /// must not block. Blocks for one call at most.
+    pub fn start(&self, write: WriteRequest, on_reply: OnReply<WriteReply>) {
+        let to = primary_of(&write).location.clone();
+        self.calls.submit(vec![(to, write, on_reply)]);
     }
 }
 
@@ -120,12 +102,12 @@ impl Primaries {
     fn write(
         &self,
         primary: &NodeId,
-        writes: &[ForwardedWrite],
+        writes: &[WriteRequest],
         on_sent: &dyn Fn(),
     ) -> Vec<WriteReply> {
-        let write = |write: &ForwardedWrite| {
-            let times = self.times_at(primary, &write.request)?;
-            Some(from_request(&write.request, times))
+        let write = |write: &WriteRequest| {
+            let times = self.times_at(primary, write)?;
+            Some(from_request(write, times))
         };
         // Without the primary's clock no deadline can be told.
         let Some(writes) = writes.iter().map(write).collect::<Option<Vec<_>>>() else {

@@ -1,129 +1,123 @@
-//! Writing keys: each write is brought to its primary, as often as it takes, and takes effect once.
+//! `Writer`: takes a client's write to the primary of its key, and repeats that until it has a result.
 
-use super::forwarder::ForwardedWrite;
-use super::open_writes::{LATE, OnDone, OpenWrite};
-use crate::rpc::batcher::OnReply;
-use crate::store::copies::key_writes::{Condition, WriteReply, WriteRequest};
-use crate::store::limits::MAX_VALUE;
-use crate::store::once::recent_writes::WriteOutcome;
-use crate::store::placement::Key;
-use crate::store::store::Store;
-use crate::store::types::{Mutation, Refusal, expiry_of};
+use std::sync::Arc;
+
+use log::debug;
+
+use super::forwarder::WriteForwarder;
+use super::primary::Primary;
+use crate::error::Error;
+use crate::location::Location;
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::limits::{MAX_VALUE, StoreLimits};
+use crate::store::placement::{Key, NodeId};
+use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::splits::refusals::Refusals;
+use crate::store::types::{CALL_TIMEOUT, Mutation, NOT_IN_TIME, Refusal};
 use crate::store::versions::Value;
-use crate::sys::{Instant, mpsc};
+use crate::sys::{Instant, thread};
 
-impl Store {
-    /// Writes `value`, or deletes the key without one. Returns when the write is in place on
-    /// all owners. Blocks for ten seconds at most.
-    ///
-    /// # Errors
-    /// The key or the value is too long, an owner has no room, or no primary could be reached
-    /// in that time. Unless the reason says so, the write has not taken effect and never will.
-    pub fn write(&self, key: &[u8], value: Option<Vec<u8>>) -> Result<WriteOutcome, Refusal> {
-        self.write_one(key, value, None)
-    }
+/// What a caller gets for a write.
+pub(crate) type Written = Result<WriteOutcome, Refusal>;
 
-    /// [`write`](Store::write) if the key has that version; 0: if it has no value. Otherwise nothing
-    /// is written, and the outcome `is_unmet`.
-    ///
-    /// # Errors
-    /// As for [`write`](Store::write); there are legacy nodes.
-    pub fn write_if(
-        &self,
-        key: &[u8],
-        value: Option<Vec<u8>>,
-        version: i64,
-    ) -> Result<WriteOutcome, Refusal> {
-        self.write_one(key, value, Some(Condition::Version(version)))
-    }
+/// Accepts the writes of this node's clients. Shared by threads.
+pub(crate) struct Writer {
+    view: Arc<View>,
+    refusals: Arc<Refusals>,
+    limits: StoreLimits,
+    forwarder: WriteForwarder,
+    /// Names writes that clients have not named.
+    pub ids: WriteIds,
+}
 
-    fn write_one(
-        &self,
-        key: &[u8],
-        value: Option<Vec<u8>>,
-        condition: Option<Condition>,
-    ) -> Result<WriteOutcome, Refusal> {
-        let value = value.map(|value| Value::of(key, &value));
-        let request = WriteRequest {
-            condition,
-            ..self.request((key.to_vec(), value), Store::deadline())
+impl Writer {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Peers,
+        refusals: &Arc<Refusals>,
+        primary: &Arc<Primary>,
+        limits: StoreLimits,
+    ) -> Arc<Writer> {
+        let (node, own) = (view.node.clone(), view.node.location().clone());
+        let on_failed = move |primary: &Location, error: &Error| {
+            debug!("{error}");
+            // A legacy node may have taken the place of the primary.
+            if error.is_unreachable() || error.is_unknown_method() {
+                node.report_unreachable(primary, error);
+            }
         };
-        let mut results = self.write_requests(vec![request])?;
-        results.pop().unwrap_or(Err(String::new()))
+        // An idle thread of the forwarder must not keep the data directory open.
+        let primary = Arc::downgrade(primary);
+        let execute = move |process: &NodeId, writes: &[WriteRequest], on_sent: &dyn Fn()| {
+            let primary = (process.location == own).then(|| primary.upgrade())??;
+            on_sent();
+            Some(primary.write_as_primary(process, writes))
+        };
+        Arc::new(Writer {
+            view: view.clone(),
+            refusals: refusals.clone(),
+            limits,
+            forwarder: WriteForwarder::new(peers.primaries.clone(), on_failed, execute),
+            ids: WriteIds::default(),
+        })
     }
 
-    /// [`write`](Store::write) of several pairs. Each takes effect by itself, not all at one
-    /// time. Of several values of one key the last one stays.
+    /// A client's write that starts now.
+    pub fn request(&self, mutation: Mutation) -> WriteRequest {
+        WriteRequest::new(mutation, self.ids.next(), CALL_TIMEOUT)
+    }
+
+    /// Writes `value`, or deletes the key without one. Blocks for ten seconds at most.
+    pub fn write(&self, key: &[u8], value: Option<&[u8]>, if_version: Option<i64>) -> Written {
+        let mut request = self.request((key.to_vec(), value.map(|value| Value::of(key, value))));
+        request.condition = if_version.map(Condition::Version);
+        self.write_requests(vec![request])?.swap_remove(0)
+    }
+
+    /// Executes writes. Blocks until their deadlines at most.
     ///
     /// # Errors
-    /// They are too large together: then none is written. Or for each as for one pair.
-    pub fn write_many(
-        &self,
-        pairs: Vec<Mutation>,
-    ) -> Result<Vec<Result<WriteOutcome, Refusal>>, Refusal> {
-        let deadline = Store::deadline();
-        let requests = pairs.into_iter().map(|pair| self.request(pair, deadline));
-        self.write_requests(requests.collect())
-    }
-
-    pub(crate) fn request(&self, (key, value): Mutation, deadline: Instant) -> WriteRequest {
-        WriteRequest {
-            expires: expiry_of(value.as_ref()),
-            key,
-            value,
-            id: self.ids.next(),
-            is_retry: false,
-            started: Instant::now(),
-            deadline,
-            condition: None,
-        }
-    }
-
-    /// Executes writes with their own ids and deadlines.
-    ///
-    /// # Errors
-    /// They are too large together: then none is written. Or for each as for one pair.
-    pub(crate) fn write_requests(
-        &self,
-        requests: Vec<WriteRequest>,
-    ) -> Result<Vec<Result<WriteOutcome, Refusal>>, Refusal> {
+    /// As for [`check_writes`](Writer::check_writes): then none is written.
+    pub fn write_requests(&self, requests: Vec<WriteRequest>) -> Result<Vec<Written>, Refusal> {
         self.check_writes(&requests)?;
-        let mut results = vec![Err(LATE.to_owned()); requests.len()];
-        let (sender, receiver) = mpsc::channel();
-        let writes = requests.into_iter().enumerate().map(|(index, request)| {
-            let sender = sender.clone();
-            // The receiver is there until all senders are gone.
-            let on_done = move |result| drop(sender.send((index, result)));
-            (request, Box::new(on_done) as OnDone)
-        });
-        self.start_writes(writes.collect());
-        drop(sender);
-        for (index, result) in receiver {
-            results[index] = result;
-        }
-        Ok(results)
+        Ok(self.write_until_done(requests))
     }
 
-    /// Starts writes, whose results are delivered by their deadlines. May block for one call to a
-    /// primary. They have been checked by [`check_writes`](Store::check_writes).
-    pub(crate) fn start_writes(&self, writes: Vec<(WriteRequest, OnDone)>) {
-        let open = writes.into_iter().map(|(request, on_done)| OpenWrite {
-            request,
-            tried_at: None,
-            on_done,
-        });
-        self.send_to_primaries(open.collect(), true);
+    /// Starts a write that was checked. `on_done` gets the result, on any thread, and must not block.
+    /// Blocks for one call at most.
+    pub fn start_write(
+        self: &Arc<Self>,
+        mut request: WriteRequest,
+        on_done: impl FnOnce(Written) + Send + 'static,
+    ) {
+        let (writer, attempt) = (self.clone(), self.attempt(&mut request));
+        let on_reply = move |reply: Option<WriteReply>| {
+            if let Some(result) = reply.and_then(WriteReply::into_result) {
+                return on_done(result);
+            }
+            // It takes longer. Without a thread the connection is closed.
+            let thread = thread::Builder::new().name("writer".into());
+            let _ = thread.spawn(move || {
+                writer.view.pause_until(request.deadline);
+                on_done(writer.write_until_done(vec![request]).swap_remove(0));
+            });
+        };
+        match attempt {
+            Some(attempt) => self.forwarder.start(attempt, Box::new(on_reply)),
+            None => on_reply(None),
+        }
     }
 
     /// Can these writes be started?
     ///
     /// # Errors
     /// They are too large, each or together, or this is the smaller side of a split.
-    pub(crate) fn check_writes<'a>(
+    pub fn check_writes<'a>(
         &self,
         requests: impl IntoIterator<Item = &'a WriteRequest>,
     ) -> Result<(), Refusal> {
-        self.admit_call()?;
+        self.refusals.admit_call()?;
         let mut total = 0;
         for request in requests {
             let value = request.value.as_ref().map_or(0, |value| value.len());
@@ -138,32 +132,34 @@ impl Store {
         Ok(())
     }
 
-    /// Makes one attempt for each of these writes: sends it to the key's primary, which may be this
-    /// node. What gets no result is retried. Blocks for one call if it `may_call`.
-    pub(crate) fn send_to_primaries(&self, open: Vec<OpenWrite>, may_call: bool) {
-        let routing = self.routing().clone();
-        let mut attempts = Vec::new();
-        for mut write in open {
-            let Some(primary) = routing.primary(Key::new(&write.request.key)).cloned() else {
-                self.retry_later(write);
-                continue;
-            };
-            // Another process may have executed the last attempt.
-            write.request.is_retry |= write.tried_at.as_ref().is_some_and(|at| *at != primary);
-            let (request, store) = (write.request.clone(), self.shared());
-            let at = primary.clone();
-            let on_reply = move |reply| match reply {
-                Some(WriteReply::Done(outcome)) => (write.on_done)(Ok(outcome)),
-                Some(WriteReply::Refused(why)) => (write.on_done)(Err(why)),
-                Some(WriteReply::NotPrimary) => store.retry_later(write),
-                Some(WriteReply::Unfinished) | None => {
-                    write.tried_at = Some(at);
-                    store.retry_later(write);
-                }
-            };
-            let attempt = ForwardedWrite { primary, request };
-            attempts.push((attempt, Box::new(on_reply) as OnReply<WriteReply>));
-        }
-        self.write_forwarder.start(attempts, may_call);
+    fn write_until_done(&self, mut requests: Vec<WriteRequest>) -> Vec<Written> {
+        let Some(deadline) = requests.iter().map(|request| request.deadline).max() else {
+            return Vec::new();
+        };
+        let results = self.view.repeat_until(deadline, requests.len(), |results| {
+            let now = Instant::now();
+            let (open, attempts): (Vec<_>, Vec<_>) = results
+                .iter_mut()
+                .zip(&mut requests)
+                .filter(|(result, request)| result.is_none() && now < request.deadline)
+                .filter_map(|(result, request)| Some((result, self.attempt(request)?)))
+                .unzip();
+            for (result, reply) in open.into_iter().zip(self.forwarder.send(attempts)) {
+                *result = reply.and_then(WriteReply::into_result);
+            }
+        });
+        let or_late = |result: Option<Written>| result.unwrap_or_else(|| Err(late()));
+        results.into_iter().map(or_late).collect()
     }
+
+    /// The next attempt of a write. None while its key has no primary.
+    fn attempt(&self, request: &mut WriteRequest) -> Option<WriteRequest> {
+        let primary = self.view.routing().primary(Key::new(&request.key))?.clone();
+        Some(request.attempt(SentTo::Primary(primary)))
+    }
+}
+
+/// Why a write without a result is given up.
+fn late() -> Refusal {
+    format!("the primary and all owners of the key {NOT_IN_TIME}; the write may have taken effect")
 }

@@ -1,0 +1,252 @@
+//! The Thrift methods of a store. Each decodes its arguments, asks one part, and encodes the reply.
+
+use std::time::Duration;
+
+use log::debug;
+
+use super::StoreHandler;
+use super::monitoring::node_stats;
+use crate::diststore::{self as wire, StoreSyncHandler};
+use crate::store::placement::{Key, NodeId};
+use crate::store::rebalance::Pull;
+use crate::store::request::{WriteReply, WriteRequest};
+use crate::store::types::call_deadline;
+use crate::store::wire::{NOT_AN_OWNER, members, refused, to_read_result, to_requests};
+use crate::sys::Instant;
+
+/// How long a primary lets somebody wait for the end of a write.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a `get` may take while there are legacy nodes: one that has forwarded it serves
+/// nobody else meanwhile, and must not be taken for dead.
+const LEGACY_GET_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+impl StoreHandler {
+    /// Writes that have arrived, with their deadlines.
+    fn requests(&self, writes: Vec<wire::Write>) -> thrift::Result<Vec<WriteRequest>> {
+        to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(refused)
+    }
+}
+
+impl StoreSyncHandler for StoreHandler {
+    fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>> {
+        let held = match self.view.node.has_legacy() {
+            true => self
+                .fetcher
+                .fetch_until(&key, Instant::now() + LEGACY_GET_TIMEOUT),
+            false => self.fetch(&key),
+        };
+        let value = held?.and_then(|entry| entry.value);
+        Ok(value.map_or_else(Vec::new, |value| value.to_vec()))
+    }
+
+    fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
+        debug!("received {}", Key::new(&key));
+        self.oneway.put(key, value);
+        Ok(())
+    }
+
+    fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        debug!("received {}", Key::new(&key));
+        let outcome = self.write(&key, Some(value)).map_err(refused)?;
+        Ok(outcome.version)
+    }
+
+    fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
+        Ok(to_read_result(self.fetch(&key).map_err(refused)?))
+    }
+
+    fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
+        let outcome = self.write(&key, None).map_err(refused)?;
+        Ok(outcome.existed)
+    }
+
+    fn handle_write_if(
+        &self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        version: i64,
+    ) -> thrift::Result<wire::WriteResult> {
+        let outcome = self.write_if(&key, Some(value), version);
+        Ok(WriteReply::Done(outcome.map_err(refused)?).into())
+    }
+
+    fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<wire::WriteResult> {
+        let outcome = self.write_if(&key, None, version);
+        Ok(WriteReply::Done(outcome.map_err(refused)?).into())
+    }
+
+    fn handle_write_many(
+        &self,
+        writes: Vec<wire::Write>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        let requests = self.requests(writes)?;
+        let results = self.writer.write_requests(requests).map_err(refused)?;
+        let reply = |result| match result {
+            Ok(outcome) => WriteReply::Done(outcome),
+            Err(why) => WriteReply::Refused(why),
+        };
+        let replies = results.into_iter().map(reply);
+        Ok(replies.map(Into::into).collect())
+    }
+
+    fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
+        let held = self.fetch_many(&keys).map_err(refused)?;
+        Ok(held.into_iter().map(to_read_result).collect())
+    }
+
+    fn handle_list_keys(
+        &self,
+        prefix: Vec<u8>,
+        cursor: Vec<u8>,
+        limit: i32,
+    ) -> thrift::Result<wire::KeyPage> {
+        let page = self.list_keys(&prefix, &cursor, limit);
+        page.map_err(refused)
+    }
+
+    fn handle_topology(&self) -> thrift::Result<wire::Topology> {
+        self.refusals.admit_call().map_err(refused)?;
+        let routing = self.view.routing();
+        if !routing.is_serving() {
+            return Err(refused("this node has not joined its network yet"));
+        }
+        let current = routing.current();
+        let read = routing.read_placement();
+        let read = read.filter(|read| read.id() != current.id());
+        let read_members = read.map(|read| members(read)).unwrap_or_default();
+        let has_legacy = self.view.node.has_legacy();
+        Ok(wire::Topology::new(
+            members(current),
+            has_legacy,
+            read_members,
+            self.view.node.network(),
+        ))
+    }
+
+    fn handle_scan(
+        &self,
+        placement_id: i64,
+        cursor: wire::Cursor,
+        range: wire::KeyRange,
+        with_values: bool,
+    ) -> thrift::Result<wire::ScannedKeys> {
+        let cursor = cursor.try_into().map_err(refused)?;
+        self.scanner
+            .scan(placement_id as u64, &cursor, &range, with_values)
+    }
+
+    fn handle_write_as_primary(
+        &self,
+        writes: Vec<wire::Write>,
+        generation: i64,
+    ) -> thrift::Result<wire::PrimaryReply> {
+        self.throttle.record_call();
+        let requests = self.requests(writes)?;
+        let primary = NodeId {
+            generation,
+            ..self.view.routing().me().clone()
+        };
+
+        let replies = self.primary.write_as_primary(&primary, &requests);
+        let results: Vec<wire::WriteResult> = replies.into_iter().map(Into::into).collect();
+        Ok(wire::PrimaryReply::new(
+            results,
+            self.view.clock_ms() as i64,
+        ))
+    }
+
+    fn handle_replicate(
+        &self,
+        primary: wire::NodeId,
+        copies: Vec<wire::Copy>,
+        placement_id: i64,
+        finished: i64,
+    ) -> thrift::Result<wire::ReplicateResult> {
+        self.throttle.record_call();
+        let primary = NodeId::try_from(primary)?;
+        let placement_id = placement_id as u64;
+        Ok(self
+            .receiver
+            .apply_replicated(&primary, copies, placement_id, finished))
+    }
+
+    fn handle_wait_until_finished(&self, generation: i64, sequence: i64) -> thrift::Result<bool> {
+        let routing = self.view.routing().clone();
+        if routing.me().generation != generation {
+            return Err(refused(
+                "the process of that generation is not here any more",
+            ));
+        }
+        let deadline = Instant::now() + FINISH_TIMEOUT;
+        Ok(routing.sequence().wait_until_finished(sequence, deadline))
+    }
+
+    fn handle_recall_writes(
+        &self,
+        ids: Vec<wire::WriteId>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        let replies = self.outcomes.recall_writes(ids);
+        Ok(replies.into_iter().map(Into::into).collect())
+    }
+
+    fn handle_fetch_as_owner(
+        &self,
+        keys: Vec<Vec<u8>>,
+        placement_id: i64,
+    ) -> thrift::Result<Vec<wire::ReadResult>> {
+        let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key)).collect();
+        match self.lookup.read_as_owner(placement_id as u64, &keys) {
+            Some(held) => Ok(held.into_iter().map(to_read_result).collect()),
+            None => Err(refused(NOT_AN_OWNER)),
+        }
+    }
+
+    fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
+        let member = NodeId::try_from(member).map_err(refused)?;
+        Ok(self.confirmations.confirm(&member, placement_id as u64))
+    }
+
+    fn handle_report(&self, report: wire::Report) -> thrift::Result<wire::Report> {
+        self.consensus.on_request(report).map_err(refused)
+    }
+
+    fn handle_rebalance_status(
+        &self,
+        status: wire::RebalanceStatus,
+        wants_history: bool,
+    ) -> thrift::Result<wire::StatusReply> {
+        self.exchange.reply(status, wants_history)
+    }
+
+    fn handle_pull(&self, pull: wire::Pull) -> thrift::Result<wire::Page> {
+        let pull = Pull::try_from(pull).map_err(refused)?;
+        let page = self.source.page_for(&pull);
+        page.ok_or_else(|| refused("this node is not ready to send"))
+    }
+
+    fn handle_pull_writes(
+        &self,
+        pull: wire::Pull,
+        place: i64,
+    ) -> thrift::Result<wire::RecentWrites> {
+        let pull = Pull::try_from(pull).map_err(refused)?;
+        let place = u64::try_from(place).map_err(|_| refused("a place before the first one"))?;
+        let writes = self.outcomes.writes_for(&pull, place);
+        writes.ok_or_else(|| refused("this node is not ready to send"))
+    }
+
+    fn handle_stats(&self, count_primary: bool) -> thrift::Result<wire::NodeStats> {
+        Ok(node_stats(self, count_primary))
+    }
+
+    fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
+        let held = self.storage.table.look_up(Key::new(&key));
+        let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
+        Ok(wire::HeldCopy {
+            version: Some(held.as_ref().map_or(0, |held| held.entry.version)),
+            bytes: value.map(|value| value.len() as i64),
+            is_finished: Some(held.as_ref().is_none_or(|held| held.is_finished)),
+        })
+    }
+}

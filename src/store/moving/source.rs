@@ -1,0 +1,79 @@
+//! `PageSource`: sends pages of this node's keys to a node that pulls them.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::diststore as wire;
+use crate::store::cluster::throttle::Throttle;
+use crate::store::cluster::view::View;
+use crate::store::lookup::Lookup;
+use crate::store::placement::Key;
+use crate::store::rebalance::Pull;
+use crate::store::storage::Storage;
+use crate::store::table::{BUCKETS, PAGE, Page, SMALL_PAGE, STRIPES, bucket_of};
+use crate::sys::Instant;
+
+/// The sending side of a move. Shared by threads.
+pub(crate) struct PageSource {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    throttle: Arc<Throttle>,
+    lookup: Arc<Lookup>,
+    /// Keys sent to other nodes.
+    pub sent: AtomicU64,
+}
+
+impl PageSource {
+    pub fn new(
+        view: &Arc<View>,
+        storage: &Arc<Storage>,
+        throttle: &Arc<Throttle>,
+        lookup: &Arc<Lookup>,
+    ) -> PageSource {
+        PageSource {
+            view: view.clone(),
+            storage: storage.clone(),
+            throttle: throttle.clone(),
+            lookup: lookup.clone(),
+            sent: AtomicU64::default(),
+        }
+    }
+
+    /// The next page of what a puller owns and lacks. None while this node is not ready to send.
+    pub fn page_for(&self, pull: &Pull) -> Option<wire::Page> {
+        let routing = self.view.routing().clone();
+        let (filter, shared) = {
+            let rebalance = self.view.rebalance();
+            let shared = rebalance.shared_keys(&pull.puller);
+            (rebalance.transfer_filter(pull)?, shared)
+        };
+        // Not while it is isolated: the others may go on without this node.
+        let is_current = || self.view.is_current(&routing);
+        let is_shared = |key: Key<'_>| shared.as_ref().is_some_and(|keys| keys.include(key));
+        let (mut same, mut end) = (Vec::new(), STRIPES);
+        if !pull.digests.is_empty() {
+            let own = self.storage.table.digests(pull.cursor.stripe, is_shared);
+            same = (0..BUCKETS).collect();
+            same.retain(|bucket| pull.digests.get(*bucket) == Some(&own[*bucket]));
+            end = pull.cursor.stripe + 1;
+        }
+        let has_same = |key: Key<'_>| same.binary_search(&bucket_of(key.point)).is_ok();
+        let includes = |key: Key<'_>| filter.includes(key) && !(has_same(key) && is_shared(key));
+        let may_include = |points| filter.may_include_points(points);
+        let is_busy = self.throttle.is_busy(Instant::now());
+        let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
+        let page = self
+            .storage
+            .table
+            .page(&pull.cursor, max_bytes, end, may_include, includes);
+        if !is_current() || !self.lookup.are_finished(&page.unfinished) {
+            return None;
+        }
+        self.sent.fetch_add(page.entries.len() as u64, Relaxed);
+        Some(wire::Page {
+            busy: Some(is_busy),
+            ..Page { same, ..page }.into()
+        })
+    }
+}

@@ -1,0 +1,107 @@
+//! How a node gets its list of placements, and when it may serve by it.
+//!
+//! A node that joins is not *admitted* at first. It adopts the list of an admitted node. It is admitted
+//! when every member has confirmed that it knows the node and has that list. From then on no write can
+//! miss it.
+//!
+//! Sometimes no member is admitted: after a restart from disks, or when the last admitted one has died.
+//! Then there is no list to adopt, and one member starts a new one. So that only one does, it is the
+//! first in sorted order of those that have no list. Any member may hold any key then, so each copies
+//! from all others before it answers.
+
+use std::sync::Arc;
+
+use super::sequence::WriteSequence;
+use super::state_machine::{DEFAULT_REPLICAS, Rebalance};
+use super::status::PlacementHistory;
+use crate::store::placement::NodeId;
+
+impl Rebalance {
+    /// Starts a network: this node holds all there is. Keeps `replicas` copies unless the node
+    /// requires another number.
+    pub fn bootstrap(&mut self, replicas: usize) {
+        let current = self.current().clone();
+        self.agree_on(replicas, false);
+        let routing = &mut self.routing;
+        routing.is_admitted = true;
+        routing.read = Some(current.clone());
+        routing.holds_read = false;
+        routing.placements = Arc::new(vec![current]);
+        self.restart();
+    }
+
+    /// This node was declared down, and the others went on without it: it joins again.
+    pub(super) fn rejoin_as(&mut self, me: NodeId) {
+        self.was_given_up = false;
+        // Without a list it has nothing to offer yet: its disk counts only when it gets one.
+        self.offers_all |= self.read.is_some();
+        self.confirmed_by.clear();
+        let current = self.current().clone();
+        let routing = &mut self.routing;
+        routing.sequence = Arc::new(WriteSequence::new(me.clone()));
+        routing.me = me;
+        routing.is_admitted = false;
+        routing.lease = None;
+        routing.read = None;
+        routing.placements = Arc::new(vec![current]);
+        self.restart();
+    }
+
+    pub(super) fn adopt_history(&mut self, history: PlacementHistory) {
+        let current = self.current().clone();
+        self.agree_on(history.replicas, history.stops_on_split);
+        let routing = &mut self.routing;
+        routing.placements = Arc::new(history.placements);
+        routing.read = routing.placement(history.read_placement_id).cloned();
+        routing.holds_read = false;
+        self.settlement = self.settlement.max(history.settlement);
+        self.take_part_in_restore(history.restored, Some(history.heard_at));
+        self.confirmed_by.clear();
+        self.install(current);
+    }
+
+    /// Starts a list if no peer is admitted, with the number of copies that any of them requires. A node
+    /// that has adopted a list must not: it may have confirmed a member that is admitted with that list.
+    pub(super) fn bootstrap_if_no_member_did(&mut self) {
+        let has_met = self.had_peers || self.recovered().is_some();
+        let may_start = self.has_joined && has_met && self.is_first_without_list();
+        if self.is_admitted || !may_start {
+            return;
+        }
+        if self.none_is_admitted() && self.may_start_list() && self.missing().is_empty() {
+            let mut statuses = self.statuses.values();
+            let required = statuses.clone().find_map(|status| status.replicas);
+            let stops = statuses.find_map(|status| status.stops_on_split);
+            self.routing.stops_on_split = self.stops_on_split.or(stops);
+            self.offers_all = true;
+            self.begin_restore();
+            self.bootstrap(required.unwrap_or(DEFAULT_REPLICAS));
+        }
+    }
+
+    /// Have all peers said so, in the current placement?
+    pub(super) fn none_is_admitted(&self) -> bool {
+        let current = self.current().id();
+        self.peers().iter().all(|node| {
+            let status = self.statuses.get(node);
+            status.is_some_and(|status| status.placement_id == current && !status.admitted)
+        })
+    }
+
+    /// A process never loses its list, so no two members can both find this.
+    fn is_first_without_list(&self) -> bool {
+        let has_list = |node: &NodeId| match self.statuses.get(node) {
+            _ if *node == self.me => self.read.is_some(),
+            status => status.is_some_and(|status| status.read_placement_id.is_some()),
+        };
+        self.current().members().find(|node| !has_list(node)) == Some(&self.me)
+    }
+
+    pub(super) fn admit_if_confirmed(&mut self) {
+        let is_confirmed = |node: &NodeId| *node == self.me || self.confirmed_by.contains(node);
+        let is_admitted = self.read.is_some()
+            && self.current().contains(&self.me)
+            && self.current().members().all(is_confirmed);
+        self.routing.is_admitted |= is_admitted;
+    }
+}

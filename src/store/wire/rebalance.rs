@@ -1,0 +1,204 @@
+//! The messages of a rebalance on the wire.
+
+use std::sync::Arc;
+
+use super::{DecodeError, MAX_LISTED_NODES, members};
+use crate::diststore as wire;
+use crate::store::placement::{NodeId, Placement};
+use crate::store::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
+
+/// The most members in what a node has saved: stores are for dozens of nodes.
+const MAX_SAVED_NODES: usize = 1_000;
+
+fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<NodeId>, DecodeError> {
+    wire.into_iter().map(NodeId::try_from).collect()
+}
+
+fn placement(members: Vec<wire::NodeId>) -> Result<Arc<Placement>, DecodeError> {
+    Ok(Arc::new(Placement::new(nodes(members)?)))
+}
+
+fn sender(wire: Option<wire::NodeId>) -> Result<NodeId, DecodeError> {
+    wire.ok_or("a message without its sender")?.try_into()
+}
+
+impl From<Phase> for wire::Phase {
+    fn from(phase: Phase) -> wire::Phase {
+        // They have the same numbers.
+        wire::Phase(phase as i32)
+    }
+}
+
+impl From<wire::Phase> for Phase {
+    /// An unknown phase counts as the first one, because of which no step is taken.
+    fn from(phase: wire::Phase) -> Phase {
+        match phase {
+            wire::Phase::DRAINED => Phase::Drained,
+            wire::Phase::SYNCED => Phase::Synced,
+            wire::Phase::SWITCHED => Phase::Switched,
+            wire::Phase::SETTLED => Phase::Settled,
+            _ => Phase::Installed,
+        }
+    }
+}
+
+impl From<&RebalanceStatus> for wire::RebalanceStatus {
+    fn from(status: &RebalanceStatus) -> wire::RebalanceStatus {
+        wire::RebalanceStatus {
+            sender: Some((&status.sender).into()),
+            placement_id: Some(status.placement_id as i64),
+            phase: Some(status.phase.into()),
+            admitted: Some(status.admitted),
+            read_placement_id: status.read_placement_id.map(|id| id as i64),
+            placement_ids: Some(status.placement_ids.iter().map(|id| *id as i64).collect()),
+            seen_generation: status.seen_generation,
+            replicas: status.replicas.map(|replicas| replicas as i32),
+            sequence: Some(status.sequence as i64),
+            gave_up: Some(status.gave_up),
+            stops_on_split: status.stops_on_split,
+            settlement: Some(status.settlement as i64),
+            saved: status.recovered.as_ref().map(Into::into),
+            is_forced: Some(status.is_forced),
+        }
+    }
+}
+
+impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
+    type Error = DecodeError;
+
+    fn try_from(status: wire::RebalanceStatus) -> Result<RebalanceStatus, DecodeError> {
+        let ids = status.placement_ids.unwrap_or_default().into_iter();
+        Ok(RebalanceStatus {
+            sender: sender(status.sender)?,
+            placement_id: status.placement_id.unwrap_or(0) as u64,
+            phase: status.phase.map_or(Phase::Installed, Phase::from),
+            admitted: status.admitted.unwrap_or(false),
+            read_placement_id: status.read_placement_id.map(|id| id as u64),
+            placement_ids: ids.map(|id| id as u64).collect(),
+            seen_generation: status.seen_generation,
+            replicas: status.replicas.and_then(|count| count.try_into().ok()),
+            sequence: status.sequence.unwrap_or(0) as u64,
+            gave_up: status.gave_up.unwrap_or(false),
+            stops_on_split: status.stops_on_split,
+            settlement: status.settlement.unwrap_or(0) as u64,
+            recovered: status.saved.map(Saved::try_from).transpose()?,
+            is_forced: status.is_forced.unwrap_or(false),
+        })
+    }
+}
+
+impl From<&Saved> for wire::Saved {
+    fn from(saved: &Saved) -> wire::Saved {
+        let placement = saved.placement.as_deref().map(members);
+        wire::Saved {
+            lives: Some(saved.lives.iter().map(Into::into).collect()),
+            placement: Some(placement.unwrap_or_default()),
+            settlement: Some(saved.settlement as i64),
+        }
+    }
+}
+
+impl TryFrom<wire::Saved> for Saved {
+    type Error = DecodeError;
+
+    fn try_from(saved: wire::Saved) -> Result<Saved, DecodeError> {
+        let lives = saved.lives.unwrap_or_default();
+        let members = saved.placement.unwrap_or_default();
+        if lives.len() + members.len() > MAX_SAVED_NODES {
+            return Err(format!("more than {MAX_SAVED_NODES} saved members"));
+        }
+        Ok(Saved {
+            lives: nodes(lives)?,
+            placement: Some(placement(members)?).filter(|placement| !placement.is_empty()),
+            settlement: saved.settlement.unwrap_or(0) as u64,
+        })
+    }
+}
+
+impl From<&PlacementHistory> for wire::PlacementHistory {
+    fn from(history: &PlacementHistory) -> wire::PlacementHistory {
+        let placements = history.placements.iter();
+        wire::PlacementHistory {
+            placements: Some(placements.map(|placement| members(placement)).collect()),
+            read_placement_id: Some(history.read_placement_id as i64),
+            replicas: Some(history.replicas as i32),
+            stops_on_split: Some(history.stops_on_split),
+            settlement: Some(history.settlement as i64),
+            restored: history
+                .restored
+                .as_ref()
+                .map(|from| members(&from.placement)),
+            restored_settlement: history.restored.as_ref().map(|from| from.settlement as i64),
+            restored_at: history.restored.as_ref().map(|from| from.at),
+        }
+    }
+}
+
+impl TryFrom<wire::PlacementHistory> for PlacementHistory {
+    type Error = DecodeError;
+
+    fn try_from(history: wire::PlacementHistory) -> Result<PlacementHistory, DecodeError> {
+        let placements = history.placements.unwrap_or_default();
+        let restored = history.restored.as_ref().map_or(0, Vec::len);
+        let listed = placements.iter().map(Vec::len).sum::<usize>() + restored;
+        if listed > MAX_LISTED_NODES {
+            return Err(format!(
+                "placements of {listed} members; at most {MAX_LISTED_NODES} are accepted"
+            ));
+        }
+        let placements = placements.into_iter().map(placement);
+        let placements = placements.collect::<Result<Vec<_>, _>>()?;
+        let read_placement_id = history.read_placement_id.unwrap_or(0) as u64;
+        let replicas = history.replicas.unwrap_or(0).max(0) as usize;
+        let is_read = |placement: &Arc<Placement>| placement.id() == read_placement_id;
+        if replicas == 0 || !placements.iter().any(is_read) {
+            return Err("a history without its read placement or number of copies".into());
+        }
+        let (settlement, at) = (history.restored_settlement, history.restored_at);
+        let restored = |members| {
+            Ok::<_, DecodeError>(Restored {
+                placement: placement(members)?,
+                settlement: settlement.unwrap_or(0) as u64,
+                at: at.unwrap_or(0),
+            })
+        };
+        Ok(PlacementHistory {
+            settlement: history.settlement.unwrap_or(0) as u64,
+            restored: history.restored.map(restored).transpose()?,
+            heard_at: 0,
+            placements,
+            read_placement_id,
+            replicas,
+            stops_on_split: history.stops_on_split.unwrap_or(false),
+        })
+    }
+}
+
+impl From<&Pull> for wire::Pull {
+    fn from(pull: &Pull) -> wire::Pull {
+        wire::Pull {
+            puller: Some((&pull.puller).into()),
+            placement_id: Some(pull.placement_id as i64),
+            read_placement_id: pull.read_placement_id.map(|id| id as i64),
+            down: Some(pull.down.iter().map(Into::into).collect()),
+            cursor: Some((&pull.cursor).into()),
+            digests: Some(pull.digests.iter().map(|digest| *digest as i64).collect()),
+        }
+    }
+}
+
+impl TryFrom<wire::Pull> for Pull {
+    type Error = DecodeError;
+
+    fn try_from(pull: wire::Pull) -> Result<Pull, DecodeError> {
+        let digests = pull.digests.unwrap_or_default();
+        Ok(Pull {
+            puller: sender(pull.puller)?,
+            placement_id: pull.placement_id.unwrap_or(0) as u64,
+            read_placement_id: pull.read_placement_id.map(|id| id as u64),
+            down: nodes(pull.down.unwrap_or_default())?,
+            cursor: pull.cursor.ok_or("a pull without a cursor")?.try_into()?,
+            digests: digests.into_iter().map(|digest| digest as u64).collect(),
+        })
+    }
+}

@@ -1,0 +1,170 @@
+//! Writes, their copies and their results on the wire.
+
+use std::time::Duration;
+
+use super::{DecodeError, from_key_value};
+use crate::diststore as wire;
+use crate::store::request::{
+    Condition, PendingWrite, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+};
+use crate::store::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
+use crate::store::versions::Value;
+use crate::sys::Instant;
+
+/// By how much a sender's idea of this node's clock may be ahead of it.
+const MAX_DRIFT: Duration = Duration::from_secs(1);
+
+impl From<WriteId> for wire::WriteId {
+    fn from(id: WriteId) -> wire::WriteId {
+        wire::WriteId::new(id.origin, id.number, None)
+    }
+}
+
+impl From<wire::WriteId> for WriteId {
+    fn from(id: wire::WriteId) -> WriteId {
+        WriteId {
+            origin: id.origin.unwrap_or(0),
+            number: id.number.unwrap_or(0),
+        }
+    }
+}
+
+/// What a client or another node wants to write. `deadline` is that of a write without one, and
+/// the latest one; `clock` is the zero of the times in the message. `ids` names the writes
+/// that have no id.
+///
+/// # Errors
+/// A key is missing.
+pub fn to_requests(
+    writes: Vec<wire::Write>,
+    deadline: Instant,
+    clock: Instant,
+    ids: &WriteIds,
+) -> Result<Vec<WriteRequest>, DecodeError> {
+    // Nobody makes another attempt of a write that began before.
+    let lifetime = Duration::from_millis(ATTEMPT_LIFETIME_MS);
+    let now = Instant::now();
+    let earliest = now.checked_sub(lifetime).unwrap_or(clock);
+    let request = |write: wire::Write| {
+        let key = write.key.ok_or("a write without a key")?;
+        let is_named = write.id.is_some();
+        let by_clock = |millis: Option<i64>| {
+            let millis = u64::try_from(millis?).unwrap_or(0);
+            clock.checked_add(Duration::from_millis(millis))
+        };
+        // It may have begun before this process.
+        let before = write.started.filter(|started| *started < 0);
+        let before = before.map(|started| Duration::from_millis(started.unsigned_abs()));
+        let began = match before {
+            Some(before) => clock.checked_sub(before),
+            None => by_clock(write.started),
+        };
+        // Older clients go on with the clock of the process that was here before.
+        let began = began.filter(|began| *began <= now + MAX_DRIFT);
+        let until = by_clock(write.deadline);
+        let ttl = write.ttl.filter(|ttl| *ttl != 0);
+        let value = write.value.map(|value| Value::of(&key, &value));
+        Ok(WriteRequest {
+            expires: ttl.filter(|_| value.is_some()).and_then(in_millis),
+            value,
+            key,
+            id: write.id.map_or_else(|| ids.next(), WriteId::from),
+            // Without a deadline it may have waited while its caller turned to another node.
+            is_retry: write.is_retry.unwrap_or(false) || (is_named && until.is_none()),
+            started: match is_named {
+                true => began.unwrap_or(earliest),
+                false => Instant::now(),
+            },
+            deadline: until.unwrap_or(deadline).min(deadline),
+            sent_to: SentTo::Nobody,
+            condition: write.if_version.map(Condition::Version),
+        })
+    };
+    writes.into_iter().map(request).collect()
+}
+
+/// A write for its primary, with its start and its deadline by the primary's clock.
+pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> wire::Write {
+    wire::Write {
+        key: Some(request.key.clone()),
+        value: request.value.as_ref().map(|value| value.to_vec()),
+        id: Some(request.id.into()),
+        is_retry: Some(request.is_retry),
+        deadline: Some(deadline),
+        started: Some(started),
+        if_version: match request.condition {
+            Some(Condition::Version(version)) => Some(version),
+            Some(Condition::Unchanged(_)) | None => None,
+        },
+        ttl: request.ttl(),
+    }
+}
+
+impl From<WriteReply> for wire::WriteResult {
+    fn from(reply: WriteReply) -> wire::WriteResult {
+        let code = |version| wire::WriteResult::new(version, false, None, false);
+        match reply {
+            WriteReply::Done(done) => {
+                wire::WriteResult::new(done.version, done.existed, None, done.is_unmet)
+            }
+            WriteReply::NotPrimary => code(NOT_PRIMARY),
+            WriteReply::Unfinished => code(UNFINISHED),
+            WriteReply::Refused(reason) => wire::WriteResult::new(0, false, reason, false),
+        }
+    }
+}
+
+impl From<wire::WriteResult> for WriteReply {
+    fn from(result: wire::WriteResult) -> WriteReply {
+        match (result.refused, result.version.unwrap_or(0)) {
+            (Some(reason), _) => WriteReply::Refused(reason),
+            (None, NOT_PRIMARY) => WriteReply::NotPrimary,
+            (None, UNFINISHED) => WriteReply::Unfinished,
+            (None, version) => WriteReply::Done(WriteOutcome {
+                version,
+                existed: result.existed.unwrap_or(false),
+                is_undone: false,
+                is_unmet: result.differs.unwrap_or(false),
+            }),
+        }
+    }
+}
+
+/// A copy of a write, for an owner of its key.
+pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
+    wire::Copy {
+        key: Some(key),
+        value: write.entry.value.as_ref().map(|value| value.to_vec()),
+        version: Some(write.entry.version),
+        sequence: Some(write.sequence),
+        id: write.id.map(Into::into),
+        existed: Some(write.outcome.existed),
+        is_undo: Some(write.outcome.is_undone),
+        must_keep: Some(write.must_keep),
+        differs: Some(write.outcome.is_unmet),
+        expires_at: write.entry.expires_at(),
+    }
+}
+
+/// A copy that another node has sent, with its key.
+///
+/// # Errors
+/// The key is missing or longer than any may be, or the version is impossible.
+pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
+    let pair = wire::KeyValue::new(copy.key, copy.value, copy.version, copy.expires_at);
+    let (key, entry) = from_key_value(pair)?;
+    let outcome = WriteOutcome {
+        version: entry.version,
+        existed: copy.existed.unwrap_or(false),
+        is_undone: copy.is_undo.unwrap_or(false),
+        is_unmet: copy.differs.unwrap_or(false),
+    };
+    let write = PendingWrite {
+        id: copy.id.map(WriteId::from),
+        sequence: copy.sequence.unwrap_or(0),
+        entry,
+        outcome,
+        must_keep: copy.must_keep.unwrap_or(false),
+    };
+    Ok((key, write))
+}
