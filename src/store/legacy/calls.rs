@@ -61,6 +61,14 @@ impl LegacyNodes {
         })
     }
 
+    /// Are there legacy nodes? The ring has the first one before any thread of the store has heard of it.
+    pub fn is_mixed(&self) -> bool {
+        if self.view.node.has_legacy() && !self.doubts.lock().has_peers() {
+            self.update_doubts();
+        }
+        self.doubts.lock().has_peers()
+    }
+
     /// Takes over what is known of legacy nodes, and the ring.
     pub fn update_doubts(&self) {
         let has_some = self.view.node.has_legacy() || self.doubts.lock().has_peers();

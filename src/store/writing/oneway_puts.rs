@@ -64,7 +64,7 @@ impl OnewayPuts {
         };
         let must_wait =
             !self.view.routing().is_serving() || self.legacy.waiting_puts.lock().contains(&key);
-        let is_mixed = self.legacy.doubts.lock().has_peers();
+        let is_mixed = self.legacy.is_mixed();
         let execute = || match is_mixed {
             true => self.execute_put(&key, &put, false),
             false => self.writer.write(&key, Some(&put.value), None).map(drop),
