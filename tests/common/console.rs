@@ -93,8 +93,8 @@ pub fn run_page(
         .map(|(command, _)| format!("status=$?; printf '\\036\\n'; (exit $status)\n{command}\n"))
         .collect();
     let mut shell = Command::new("timeout");
-    // What still runs at the end would keep the output open.
-    let jobs = "trap 'kill -9 $(jobs -p) 2>/dev/null' EXIT";
+    // What still runs at the end would keep the output open, and its port from the next page.
+    let jobs = "trap 'exec 2>/dev/null; ids=$(jobs -p); kill -9 $ids && wait $ids' EXIT";
     shell.args([
         TIMEOUT,
         "bash",

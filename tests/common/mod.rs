@@ -107,7 +107,7 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts a node at a port that the system chooses, and waits until it serves.
+    /// Starts a node at a free port, and waits until it serves.
     pub fn start(name: &str, arguments: &[&str]) -> NodeProcess {
         let ports = ["--port", "0"];
         NodeProcess::start_exactly(name, &[&ports, arguments].concat())
@@ -125,12 +125,18 @@ impl NodeProcess {
         node
     }
 
-    /// Starts a node. Does not wait until it serves.
+    /// Starts a node. Does not wait until it serves. Port 0 stands for a [`network::free_high_port`].
     pub fn spawn(name: &str, arguments: &[&str]) -> NodeProcess {
+        let is_any_port = |pair: &[&str]| matches!(pair, ["--port" | "-p", "0"]);
+        let any_port = arguments.windows(2).position(is_any_port);
+        let mut arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+        if let Some(option) = any_port {
+            arguments[option + 1] = network::free_high_port().to_string();
+        }
         // It must get SIGHUP, also if the tests were started by `nohup`.
         let mut command = Command::new("env");
         command.args(["--default-signal=HUP", program(name)]);
-        command.args(arguments);
+        command.args(&arguments);
         NodeProcess::spawn_command(command, format!("{name} {}", arguments.join(" ")))
     }
 

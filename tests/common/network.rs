@@ -2,11 +2,14 @@
 //! spreads.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
-use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, sockopt};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{self, LocatorSyncClient, TLocatorSyncClient};
@@ -68,19 +71,45 @@ pub fn start_bootstrap() -> NodeProcess {
     NodeProcess::start_exactly("location", &["--port", &port, "--bootstrap"])
 }
 
-/// A free port that this process has not used yet, with the nine after it. Nodes of ours call legacy
-/// nodes that are gone again and again: another network must not get their ports.
+/// A free port that no other test of this process gets, with the nine after it.
+///
+/// A port that the system chooses will not do for a node: after the node's end any socket may take it,
+/// while the test starts the node again or its network still calls it.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Below the ports that the system chooses.
-    let ports = 22_000..32_000;
-    loop {
-        let next = NEXT.fetch_add(10, Relaxed) + (std::process::id() % 1_000) as u16;
-        let port = ports.start + next % (ports.end - ports.start);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    // Linux chooses from 32,768 to 60,999.
+    next_free(22_000..32_000, 10, &TAKEN)
+}
+
+/// As [`free_port`], a single one that is negative as an `i16` of Thrift.
+pub fn free_high_port() -> u16 {
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    next_free(61_000..65_500, 1, &TAKEN)
+}
+
+fn next_free(ports: Range<u32>, step: u32, taken: &AtomicU32) -> u16 {
+    // Processes that were started one after the other begin far apart.
+    let first = std::process::id() % 10_000 * 1_777;
+    let next = |_| ports.start + (first + taken.fetch_add(step, Relaxed)) % ports.len() as u32;
+    let mut candidates = ports.clone().map(next).map(|port| port as u16);
+    candidates.find(|port| is_free(*port)).expect("a free port")
+}
+
+/// Can a node listen at this port?
+///
+/// The probe does not listen. A child that another test starts meanwhile has a copy of the socket
+/// until its `exec`, and would keep the port from the node.
+pub fn is_free(port: u16) -> bool {
+    let (family, kind) = (AddressFamily::Inet, SockType::Stream);
+    let probe = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None).unwrap();
+    socket::setsockopt(&probe, sockopt::ReuseAddr, &true).unwrap();
+    socket::bind(probe.as_raw_fd(), &SockaddrIn::new(127, 0, 0, 1, port)).is_ok()
+}
+
+/// Lets one test at a time use the ports from 9900 upward.
+pub fn default_ports() -> MutexGuard<'static, ()> {
+    static PORTS: Mutex<()> = Mutex::new(());
+    PORTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Starts a network of `size` nodes, all but the first at the same time, and waits until all

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use crate::common::network::free_port;
 use crate::common::raw::{connect, message, reply_to};
 use crate::common::{NodeProcess, SOON, eventually, resident_kilobytes, run};
 use thrift::protocol::{
@@ -424,12 +425,9 @@ fn a_node_at_a_used_port_reports_that_it_is_in_use_and_exits_with_2() {
 
 #[test]
 fn a_node_whose_peer_cannot_be_called_exits_with_3() {
-    let unused = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let unused = format!("127.0.0.1:{}", free_port());
     for (peer, expected) in [
-        (unused.to_string(), "nothing listens at"),
+        (unused, "nothing listens at"),
         ("no.such.host.invalid:9900".into(), "does not resolve"),
     ] {
         let output = run("location", &["--port", "0", "--host", &peer]);

@@ -11,8 +11,7 @@ use serde_json::Value;
 
 /// A port that is free, for a node that is started later.
 fn free_port() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port().to_string()
+    crate::common::network::free_port().to_string()
 }
 
 fn at(port: &str) -> String {
@@ -91,7 +90,7 @@ fn two_networks_stay_apart_when_a_port_is_taken_by_a_node_of_the_other_one() {
 
 #[test]
 fn the_line_that_started_the_first_node_returns_to_its_network_after_a_crash() {
-    let port = crate::common::network::free_port().to_string();
+    let port = free_port();
     let start = || NodeProcess::start_exactly("storeserver", &["-p", &port, "-h", &at(&port)]);
     let mut first = start();
     let second = NodeProcess::start("storeserver", &["-h", first.at()]);

@@ -1,8 +1,6 @@
 //! Does `locationstatus` show the members of a network and whether they agree?
 
-use std::net::TcpListener;
-
-use crate::common::network::{all_agree, start_network};
+use crate::common::network::{all_agree, free_port, start_network};
 use crate::common::{NodeProcess, SOON, eventually, run};
 use serde_json::Value;
 use thrifty_p2p::locator::{LocatorSyncClient, TBaseSyncClient};
@@ -89,8 +87,8 @@ fn a_paused_member_is_shown_without_answer_until_it_continues() {
 
 #[test]
 fn without_a_peer_it_exits_with_3_and_prints_nothing_on_stdout() {
-    let unused = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-    let output = run("locationstatus", &["-h", &unused.unwrap().to_string()]);
+    let unused = format!("127.0.0.1:{}", free_port());
+    let output = run("locationstatus", &["-h", &unused]);
     assert_eq!(output.status.code(), Some(3));
     assert!(output.stdout.is_empty());
     assert!(String::from_utf8_lossy(&output.stderr).contains("nothing listens at"));

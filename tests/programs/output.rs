@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::Output;
 
 use crate::common;
+use crate::common::network::{default_ports, free_high_port, free_port};
 use crate::common::{NodeProcess, run, run_with_input};
 
 fn code(output: &Output) -> i32 {
@@ -194,7 +195,8 @@ fn without_a_peer_a_client_exits_with_3_and_without_a_reply_with_4() {
     assert!(stderr(&without_reply).contains(&address));
     not_thrift.join().unwrap();
 
-    let without_peer = run("storeget", &["-h", &address, "key"]);
+    let unused = format!("127.0.0.1:{}", free_port());
+    let without_peer = run("storeget", &["-h", &unused, "key"]);
     assert_eq!(code(&without_peer), 3, "{}", stderr(&without_peer));
     let location = NodeProcess::start_bootstrap("location");
     let foreign = run("storeget", &["-h", location.at(), "key"]);
@@ -207,6 +209,7 @@ fn without_a_peer_a_client_exits_with_3_and_without_a_reply_with_4() {
 
 #[test]
 fn nodes_that_start_at_the_same_instant_take_different_ports() {
+    let _ports = default_ports();
     let first = NodeProcess::start_bootstrap("location");
     let mut nodes: Vec<NodeProcess> = (0..6)
         .map(|_| NodeProcess::spawn("location", &["-h", first.at()]))
@@ -224,8 +227,7 @@ fn nodes_that_start_at_the_same_instant_take_different_ports() {
 
 #[test]
 fn ports_above_32767_work_for_nodes_and_clients() {
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let port = (40_000..60_000).find(is_free).unwrap().to_string();
+    let port = free_high_port().to_string();
     let first = NodeProcess::start_exactly("storeserver", &["--bootstrap", "-p", &port]);
     let second = NodeProcess::start("storeserver", &["-h", first.at()]);
     done(run("storeput", &["-h", second.at(), "a", "apple"]));

@@ -5,16 +5,12 @@
 //! message, if another process uses one of the ports.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use crate::common::network::{default_ports, is_free};
 use crate::common::{console, example, program};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-
-/// Held while a page uses the default ports.
-static PORTS: Mutex<()> = Mutex::new(());
 
 /// The text of a file of the source tree.
 fn read(file: &str) -> String {
@@ -55,8 +51,8 @@ fn typed_slowly(command: &str) -> Option<String> {
 
 /// Runs every command of a page, of which there are at least `least`, in a folder like a clone.
 fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if (9900..9910).any(|port| TcpListener::bind(("127.0.0.1", port)).is_err()) {
+    let _ports = default_ports();
+    if !(9900..9910).all(is_free) {
         eprintln!("skipped: ports 9900 to 9909 are not all free");
         return;
     }
