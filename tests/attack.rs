@@ -12,14 +12,14 @@ mod long;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use common::raw::{connect, message};
 use common::stores::{Stores, stats};
 use common::untrusted::{Attack, available_connections};
-use common::{NodeProcess, SOON, eventually, resident_kilobytes};
+use common::{NodeProcess, SOON, SetOnDrop, eventually, resident_kilobytes};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{ServerStats, StoreSyncClient, TStoreSyncClient};
@@ -139,6 +139,7 @@ fn an_attack_of_every_kind_shuts_no_client_out() {
     let calls = calls();
     assert!(calls.len() > 10, "too few calls to corrupt");
     let (times, opened) = thread::scope(|scope| {
+        let running = SetOnDrop(&attack.is_stopped);
         let flood = scope.spawn(|| attack.flood(plan.idle));
         scope.spawn(|| attack.send_slowly(50));
         scope.spawn(|| attack.never_read(9));
@@ -146,7 +147,7 @@ fn an_attack_of_every_kind_shuts_no_client_out() {
         scope.spawn(|| attack.send_garbage(&calls, 1));
         scope.spawn(|| attack.open_and_close());
         let times = well_behaved(&stores, "during", plan.attack);
-        attack.is_stopped.store(true, Relaxed);
+        drop(running);
         (times, flood.join().unwrap())
     });
     let during = slowest_of_a_hundred(&times);

@@ -5,10 +5,13 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use thrifty_p2p::location::Location;
 
 #[path = "../../examples/certificates/authority.rs"]
@@ -48,11 +51,27 @@ pub const SOON: Duration = Duration::from_secs(20);
 ///
 /// # Panics
 /// If it does not hold within `timeout`.
+#[track_caller]
 pub fn eventually(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + timeout;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not within {timeout:?}: {what}");
-        thread::sleep(Duration::from_millis(5));
+    let began = Instant::now();
+    loop {
+        // Taken first: a look that began in time and was slow is not the last one.
+        let waited = began.elapsed();
+        if condition() {
+            return;
+        }
+        assert!(waited < timeout, "not within {timeout:?}: {what}");
+        // Many conditions start a program or call all nodes, which need the processor themselves.
+        thread::sleep((waited / 10).clamp(Duration::from_millis(5), Duration::from_millis(50)));
+    }
+}
+
+/// Sets a flag when it is dropped. Scoped threads that run until then end also if their test fails.
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
     }
 }
 
@@ -103,6 +122,8 @@ pub struct NodeProcess {
     child: Child,
     name: String,
     stderr: Arc<Mutex<Vec<String>>>,
+    /// Fills `stderr`.
+    collector: JoinHandle<()>,
     pub location: Location,
 }
 
@@ -154,12 +175,13 @@ impl NodeProcess {
             .spawn()
             .unwrap_or_else(|e| panic!("cannot start {name}: {e}"));
         let stderr = Arc::new(Mutex::new(Vec::new()));
-        collect_lines(child.stderr.take().unwrap(), stderr.clone());
+        let collector = collect_lines(child.stderr.take().unwrap(), stderr.clone());
         let location = Location::new("0.0.0.0", 1).unwrap();
         NodeProcess {
             child,
             name,
             stderr,
+            collector,
             location,
         }
     }
@@ -183,13 +205,15 @@ impl NodeProcess {
     }
 
     /// Waits until the node has logged a line that contains `text`.
+    #[track_caller]
     pub fn wait_for(&self, text: &str) {
         eventually(&format!("{} logs {text:?}", self.name), SOON, || {
             self.says(text)
         });
     }
 
-    /// Has the node logged a line that contains `text`?
+    /// Has the node logged a line that contains `text`? The log of a running node lags: for a line
+    /// that must come, use [`NodeProcess::wait_for`].
     pub fn says(&self, text: &str) -> bool {
         self.lines().iter().any(|line| line.contains(text))
     }
@@ -219,14 +243,23 @@ impl NodeProcess {
         self.child.id()
     }
 
-    /// Sends the signal with this name, for example `INT`.
-    pub fn signal(&self, signal: &str) {
-        let id = self.child.id().to_string();
-        let sent = Command::new("kill")
-            .args(["-s", signal, &id])
-            .status()
-            .unwrap();
-        assert!(sent.success(), "cannot send {signal} to {}", self.name);
+    /// Sends the signal with this name, for example `INT`. After `STOP`, waits until it has effect.
+    pub fn signal(&self, name: &str) {
+        let signal: Signal = format!("SIG{name}").parse().unwrap();
+        kill(Pid::from_raw(self.id() as i32), signal).unwrap();
+        if signal == Signal::SIGSTOP {
+            eventually("the node stops", SOON, || self.is_stopped());
+        }
+    }
+
+    /// Have all threads stopped? They go on until the one that takes the signal has had its turn.
+    fn is_stopped(&self) -> bool {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.id())).unwrap();
+        let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat"));
+        threads
+            .flatten()
+            .flat_map(stat)
+            .all(|stat| stat.contains(") T "))
     }
 
     /// Waits until the process has ended.
@@ -234,15 +267,17 @@ impl NodeProcess {
         let mut status = None;
         let name = self.name.clone();
         eventually(&format!("{name} ends"), SOON, || {
-            status = self.child.try_wait().unwrap();
+            status = self.try_wait();
             status.is_some()
         });
         status.unwrap()
     }
 
-    /// The exit status, if the process has ended.
+    /// The exit status, if the process has ended. Then all of its log is there.
     pub fn try_wait(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().unwrap()
+        let status = self.child.try_wait().unwrap()?;
+        eventually("the log ends", SOON, || self.collector.is_finished());
+        Some(status)
     }
 
     /// Sends SIGINT, as ctrl-C does, and waits until the process has ended.
@@ -253,13 +288,8 @@ impl NodeProcess {
 
     /// Sends SIGKILL, and waits until the process has ended.
     pub fn kill(&mut self) {
-        self.send_kill();
-        self.child.wait().unwrap();
-    }
-
-    /// Sends SIGKILL. Does not wait.
-    pub fn send_kill(&mut self) {
         self.child.kill().unwrap();
+        self.child.wait().unwrap();
     }
 }
 
@@ -274,13 +304,24 @@ impl Drop for NodeProcess {
     }
 }
 
+/// Kills nodes so that none sees another one end, and waits until all have ended.
+pub fn kill_at_once<'a>(nodes: impl IntoIterator<Item = &'a mut NodeProcess>) {
+    let mut nodes: Vec<_> = nodes.into_iter().collect();
+    nodes.iter().for_each(|node| node.signal("STOP"));
+    nodes.iter_mut().for_each(|node| node.child.kill().unwrap());
+    nodes.into_iter().for_each(NodeProcess::kill);
+}
+
 /// Starts a thread that appends the child's lines as they arrive.
-fn collect_lines(stderr: impl Read + Send + 'static, lines: Arc<Mutex<Vec<String>>>) {
+fn collect_lines(
+    stderr: impl Read + Send + 'static,
+    lines: Arc<Mutex<Vec<String>>>,
+) -> JoinHandle<()> {
     thread::spawn(move || {
         for line in BufReader::new(stderr).lines().map_while(Result::ok) {
             lines.lock().unwrap().push(line);
         }
-    });
+    })
 }
 
 /// The node's resident memory.

@@ -16,7 +16,8 @@ pub fn connect(node: &NodeProcess) -> TcpStream {
 pub fn reply_to(node: &NodeProcess, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(node);
     stream.write_all(bytes).unwrap();
-    stream.shutdown(Shutdown::Write).unwrap();
+    // The node may have reset the connection already.
+    let _ = stream.shutdown(Shutdown::Write);
     let mut reply = Vec::new();
     match stream.read_to_end(&mut reply) {
         Ok(_) => reply,

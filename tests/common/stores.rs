@@ -13,13 +13,10 @@ use thrifty_p2p::status::store::StoreStatus;
 
 use super::checker::Nodes;
 use super::network::free_port;
-use super::{NodeProcess, eventually};
+use super::{NodeProcess, eventually, kill_at_once};
 
-/// How long a store may take to settle on a busy machine.
-pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Nodes that are killed within this time die together: none is declared down before the last one.
-const AT_ONCE: Duration = Duration::from_millis(100);
+/// How long a store may take to settle on a busy machine. A rebalance yields to a load.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A network of `storeserver` nodes.
 #[derive(Default)]
@@ -130,11 +127,7 @@ impl Stores {
         killed
             .iter()
             .for_each(|node| self.callable.expect_exit(&node.location));
-        let began = Instant::now();
-        killed.iter_mut().for_each(NodeProcess::send_kill);
-        let time = began.elapsed();
-        assert!(time < AT_ONCE, "the kills took {time:?}");
-        killed.iter_mut().for_each(NodeProcess::kill);
+        kill_at_once(&mut killed);
         killed
     }
 

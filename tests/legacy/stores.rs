@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::legacy::{LegacyNode, wait_for_rings};
 use crate::common::network::{free_port, print_time};
-use crate::common::{NodeProcess, SOON, eventually, run, run_with_input};
+use crate::common::{NodeProcess, SOON, eventually, kill_at_once, run, run_with_input};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
@@ -169,9 +169,7 @@ fn stores_that_restart_from_their_disks_beside_a_legacy_store_wait_for_each_othe
     wait_for_rings(&[&a, &b], &[&x]);
     let pairs = some_pairs();
     put_through(&[&a, &b], &pairs);
-    a.send_kill();
-    b.kill();
-    a.kill();
+    kill_at_once([&mut a, &mut b]);
     let a = start(0);
     a.wait_for("waits for more of its members");
     let b = start(1);

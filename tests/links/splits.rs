@@ -159,7 +159,7 @@ fn a_host_that_is_out_of_reach_can_be_declared_gone() {
     let last = table.lines().last().unwrap_or_default();
     assert!(!last.starts_with("split"), "{table}");
     assert_eq!(one.get(b"no such key").unwrap(), None);
-    assert!(nodes[1].says(&format!("{gone} was declared gone by an operator")));
+    nodes[1].wait_for(&format!("{gone} was declared gone by an operator"));
 }
 
 #[test]

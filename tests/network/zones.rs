@@ -11,7 +11,7 @@ use crate::common::load::{
 };
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, settle};
-use crate::common::{NodeProcess, SOON, ended, eventually, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, kill_at_once, run};
 use serde_json::{Value, json};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::HeldCopy;
@@ -296,8 +296,7 @@ fn nodes_that_are_all_started_again_in_other_zones_have_all_their_keys() {
         state.contains("\"format\": 2") && state.contains("@edbab455\""),
         "{state}"
     );
-    nodes.iter_mut().for_each(NodeProcess::send_kill);
-    drop(nodes);
+    kill_at_once(&mut nodes);
     let mut nodes: Vec<_> = (0..6)
         .map(|index| start(index, 7 + index % 2, &[]))
         .collect();

@@ -299,7 +299,12 @@ fn v_logs_details_and_a_json_log_has_one_object_a_line() {
     let node = NodeProcess::spawn("storeserver", &start);
     node.wait_for("Starting the server at ");
     let lines = node.lines();
-    let started = json(lines.last().unwrap());
+    let started = json(
+        lines
+            .iter()
+            .find(|line| line.contains("Starting the server"))
+            .unwrap(),
+    );
     let at = started["message"].as_str().unwrap();
     let at = at
         .strip_prefix("Starting the server at ")

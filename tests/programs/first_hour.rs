@@ -77,13 +77,7 @@ fn two_signals_at_once_are_one_and_a_node_hands_over() {
         for number in 0..20 {
             at(&node, 0, "storeput", &[&format!("key {number}"), "value"]);
         }
-        let process = last.id().to_string();
-        for signal in signals {
-            Command::new("kill")
-                .args(["-s", signal, &process])
-                .status()
-                .unwrap();
-        }
+        signals.into_iter().for_each(|signal| last.signal(signal));
         assert_eq!(last.wait().code(), Some(0), "{:?}", last.lines());
         for number in 0..20 {
             at(&node, 0, "storeget", &[&format!("key {number}")]);

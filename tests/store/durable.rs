@@ -10,7 +10,7 @@ use crate::common::checker::{CallError, KeyValueStore, Workload};
 use crate::common::load::{machine, rounds, run_for_a_while};
 use crate::common::network::free_port;
 use crate::common::stores::{SETTLE_TIMEOUT, settle, stats};
-use crate::common::{NodeProcess, eventually, run};
+use crate::common::{NodeProcess, eventually, kill_at_once, run};
 use parking_lot::Mutex;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{self, StoreSyncClient, TStoreSyncClient, Write};
@@ -82,10 +82,7 @@ impl Durable {
     }
 
     pub fn kill_all(&mut self) {
-        self.nodes
-            .iter_mut()
-            .flatten()
-            .for_each(NodeProcess::send_kill);
+        kill_at_once(self.nodes.iter_mut().flatten());
         self.nodes.iter_mut().for_each(|node| drop(node.take()));
     }
 
@@ -426,11 +423,8 @@ fn keys_of_which_no_owner_was_left_come_back_with_a_directory() {
     for (size, copies, dead) in [(2, "1", 1..2), (5, "3", 2..5)] {
         let mut stores = Durable::start_with(size, &["--replicas", copies]);
         put_all(&stores);
-        dead.clone().for_each(|index| {
-            let node = stores.nodes[index].as_mut().unwrap();
-            node.send_kill();
-        });
-        dead.clone().for_each(|index| stores.kill(index));
+        kill_at_once(stores.nodes[dead.clone()].iter_mut().flatten());
+        stores.nodes[dead.clone()].fill_with(|| None);
         stores.settle();
         let left = found(&stores, 0);
         assert!(left < 100, "the dead had copies of all {left} keys");

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use crate::common::stores::Stores;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run, run_with_input};
+use crate::common::{
+    NodeProcess, SOON, SetOnDrop, ended, eventually, program, run, run_with_input,
+};
 use thrifty_p2p::bulk::tsv::{decode_key, encode};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
@@ -208,6 +210,7 @@ fn each_key_that_is_there_all_the_while_is_listed_once_while_nodes_come_and_go()
         listings
     };
     thread::scope(|scope| {
+        let running = SetOnDrop(&is_over);
         let (churn, list) = (scope.spawn(churn), scope.spawn(list));
         let joiner = stores.spawn_joiner();
         stores.admit(joiner);
@@ -217,7 +220,7 @@ fn each_key_that_is_there_all_the_while_is_listed_once_while_nodes_come_and_go()
         let joiner = stores.spawn_joiner();
         stores.admit(joiner);
         stores.settle();
-        is_over.store(true, Relaxed);
+        drop(running);
         let (writes, listings) = (churn.join().unwrap(), list.join().unwrap());
         println!("{listings} listings beside {writes} writes");
         assert!(listings > 0 && writes > 0);
