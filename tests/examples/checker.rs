@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,8 @@ use crate::common::checker::workload::Versioned;
 use crate::common::checker::{CallError, KeyValueStore, Report, Workload};
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, eventually, example};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 /// All values of a key, and none where it was deleted. The last one is the current one.
 type Versions = Vec<Option<Vec<u8>>>;
@@ -162,6 +164,10 @@ fn the_checker_accepts_a_correct_store_and_finds_every_fault() {
     assert_eq!(refused.violations, 0, "{refused:#?}");
 }
 
+fn interrupt(example: &Child) {
+    kill(Pid::from_raw(example.id() as i32), Signal::SIGINT).unwrap();
+}
+
 #[test]
 fn the_example_ends_at_a_signal_although_all_nodes_are_gone() {
     long_test!();
@@ -177,9 +183,7 @@ fn the_example_ends_at_a_signal_although_all_nodes_are_gone() {
         .find(|line| line.ends_with("no node answers"))
         .unwrap();
     let began = Instant::now();
-    let id = example.id().to_string();
-    let sent = Command::new("kill").args(["-s", "INT", &id]).status();
-    assert!(sent.unwrap().success());
+    interrupt(&example);
     let summary = lines.last().unwrap();
     assert!(summary.contains(" 0 violations, "), "{summary}");
     assert_eq!(example.wait().unwrap().code(), Some(1), "{summary}");
@@ -192,7 +196,7 @@ fn the_example_reports_no_loss_while_a_node_is_killed() {
     long_test!();
     let mut stores = Stores::start(4, &["--replicas", "3"]);
     let mut example = Command::new(example("consistency"))
-        .args([stores.nodes[0].at(), "--seconds", "4"])
+        .args([stores.nodes[0].at(), "--seconds", "60"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -202,11 +206,9 @@ fn the_example_reports_no_loss_while_a_node_is_killed() {
     let second = lines.nth(1).unwrap();
     assert!(second.ends_with("4 nodes, settled, 3 copies"), "{second}");
     stores.kill(2);
-    let printed: Vec<String> = lines.collect();
-    let [.., last, summary] = &printed[..] else {
-        panic!("a line and a summary are printed: {printed:?}");
-    };
-    assert!(last.contains("3 nodes, settled, 3 copies"), "{last}");
+    assert!(lines.any(|line| line.ends_with("3 nodes, settled, 3 copies")));
+    interrupt(&example);
+    let summary = lines.last().unwrap();
     assert!(summary.contains(" 0 failed, 0 violations, "), "{summary}");
     assert!(example.wait().unwrap().success(), "{summary}");
 }

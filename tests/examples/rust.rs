@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use crate::common;
-use crate::common::{NodeProcess, run};
+use crate::common::{NodeProcess, SOON, eventually, run};
 
 /// Runs an example to its end.
 fn example(name: &str, arguments: &[&str]) -> Output {
@@ -120,6 +120,7 @@ fn certificates_makes_what_a_node_and_its_clients_need_and_keeps_the_ca() {
     let second = start(with(&["-h", first.at()], &two));
     let asked = with(&["-h", second.at()], &me);
     let asked: Vec<&str> = asked.iter().map(String::as_str).collect();
-    let (status, printed) = common::ended(&run("locationstatus", &asked));
-    assert_eq!(status, Some(0), "{printed}");
+    eventually("both agree", SOON, || {
+        run("locationstatus", &asked).status.success()
+    });
 }

@@ -163,8 +163,8 @@ fn nodes_and_clients_wait_until_the_name_of_their_peer_resolves() {
     names.add("first.test second.test");
     one.wait_until_it_serves();
     other.wait_until_it_serves();
-    let status = names
-        .start("locationstatus", &["-h", "first.test:9910"])
-        .wait();
-    assert_eq!(status.code(), Some(0), "they agree");
+    eventually("they agree", SOON, || {
+        let mut status = names.start("locationstatus", &["-h", "first.test:9910"]);
+        status.wait().success()
+    });
 }

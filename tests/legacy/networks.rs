@@ -100,6 +100,7 @@ fn locationstatus_names_a_legacy_node_whose_members_differ() {
     let x = LegacyNode::start(Some(&a.location));
     let b = start_joiner(&a.location);
     wait_for_rings(&[&a, &b], &[&x]);
+    wait_for_one_digest(&[&a, &b]);
     x.hide(Some(b.location.clone()));
     let status = |peer: &str| {
         let output = run("locationstatus", &["-h", peer]);

@@ -23,10 +23,10 @@ fn join_store(peer: &Location, nodes: &[&NodeProcess], legacy: &[&LegacyNode]) -
     node
 }
 
-/// Keys with their values.
+/// Keys with their values: so many that each of three nodes owns some, whatever its port.
 fn some_pairs() -> Vec<(String, String)> {
     let pair = |i| (format!("key {i}"), format!("value {i}"));
-    (0..24).map(pair).collect()
+    (0..40).map(pair).collect()
 }
 
 /// Puts every pair with the program `storeput`, through each of `nodes` in turn.

@@ -186,6 +186,16 @@ fn the_metrics_are_valid_and_their_sums_agree_with_the_status() {
         client.delete(format!("key{number}").as_bytes()).unwrap();
     }
     let metrics = |node: &NodeProcess| get(&http_of(node), "/metrics").body;
+    // A call is counted after its reply.
+    let writes = "thrifty_call_duration_seconds_count{method=\"write_many\"} 140";
+    eventually(
+        "all writes are counted, and all nodes have gossiped",
+        SOON,
+        || {
+            let has_gossiped = |node| metric(&metrics(node), "thrifty_gossip_rounds_total") >= 1.0;
+            metrics(&stores.nodes[0]).contains(writes) && stores.nodes.iter().all(has_gossiped)
+        },
+    );
     let texts: Vec<String> = stores.nodes.iter().map(metrics).collect();
     let status = store_status(&stores.nodes[0]);
     let sum = |name: &str| texts.iter().map(|text| metric(text, name)).sum::<f64>();
@@ -214,10 +224,7 @@ fn the_metrics_are_valid_and_their_sums_agree_with_the_status() {
         assert!(first <= shown["server"]["calls"].as_f64().unwrap());
         assert_eq!(metric(text, "thrifty_members"), 3.0);
         assert!(metric(text, "thrifty_gossip_bytes_total") > 100.0);
-        assert!(metric(text, "thrifty_gossip_rounds_total") >= 1.0);
     }
-    let writes = "thrifty_call_duration_seconds_count{method=\"write_many\"} 140";
-    assert!(texts[0].contains(writes), "{}", texts[0]);
     parse(&texts[0]);
 }
 
@@ -262,14 +269,14 @@ fn refused_and_unknown_calls_are_counted_as_failed() {
     let write = |node: &mut StoreSyncClient<_, _>| node.write(b"too long".to_vec(), Vec::new());
     call(StoreSyncClient::new, &node.location, write).unwrap_err();
     common::raw::reply_to(&node, &common::raw::message("nonsense", &[0]));
-    let text = get(&http_of(&node), "/metrics").body;
+    let text = || get(&http_of(&node), "/metrics").body;
     for line in [
         "thrifty_failed_calls_total{method=\"write\"} 1",
         "thrifty_failed_calls_total{method=\"other\"} 1",
     ] {
-        assert!(text.contains(line), "{line}: {text}");
+        eventually(line, SOON, || text().contains(line));
     }
-    assert!(!text.contains("nonsense"));
+    assert!(!text().contains("nonsense"));
 }
 
 #[test]

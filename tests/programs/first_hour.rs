@@ -6,8 +6,11 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+use thrifty_p2p::hash_ring::HashRing;
+
 use crate::common::authority::Role;
 use crate::common::certificates::{Certificates, DAY};
+use crate::common::network::locations;
 use crate::common::{NodeProcess, SOON, ended, eventually, program, run, run_with_input};
 
 fn text(output: &Output) -> String {
@@ -226,15 +229,16 @@ fn locationstatus_names_the_owner_of_a_key() {
     let first = NodeProcess::start_bootstrap("location");
     let second = NodeProcess::start("location", &["-h", first.at()]);
     first.wait_for(&format!("added {}", second.at()));
-    let owner = |node, key| at(node, 0, "locationstatus", &["--key", key]).0;
-    let owners: Vec<String> = ["a", "b", "c", "d", "e", "f", "g", "h"]
-        .map(|key| {
-            assert_eq!(owner(&first, key), owner(&second, key), "{key}");
-            owner(&first, key).trim_end().to_owned()
-        })
-        .into();
-    for node in [&first, &second] {
-        assert!(owners.iter().any(|owner| owner == node.at()), "{owners:?}");
+    let ring: HashRing<_> = locations([&first, &second]).into_iter().collect();
+    for owner in [&first, &second] {
+        let mut keys = (0..).map(|number| format!("key {number}"));
+        let key = keys
+            .find(|key| ring.owner(key.as_bytes()) == Some(&owner.location))
+            .unwrap();
+        for node in [&first, &second] {
+            let (named, _) = at(node, 0, "locationstatus", &["--key", &key]);
+            assert_eq!(named.trim_end(), owner.at(), "{key}");
+        }
     }
 }
 

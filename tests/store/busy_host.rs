@@ -1,6 +1,6 @@
 //! Does a load reach its end on a host that leaves the nodes little processor time?
 
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,15 +18,16 @@ const LINES: usize = 50_000;
 /// Longer than a client waits for one write.
 const BUSY: Duration = Duration::from_secs(20);
 
-/// Stops the nodes for nearly all of this time, in slices in which they still reply.
-fn slow_down(stores: &Stores, time: Duration) {
+/// Stops the nodes for nearly all of this time, in slices in which they still reply. Ends with
+/// the load.
+fn slow_down(stores: &Stores, time: Duration, load: &mut Child) {
     let signal = |signal| {
         for node in &stores.nodes {
             kill(Pid::from_raw(node.id() as i32), signal).unwrap();
         }
     };
     let began = Instant::now();
-    while began.elapsed() < time {
+    while began.elapsed() < time && load.try_wait().unwrap().is_none() {
         signal(Signal::SIGSTOP);
         thread::sleep(Duration::from_millis(95));
         signal(Signal::SIGCONT);
@@ -50,8 +51,8 @@ fn a_load_goes_on_while_the_store_is_slow() {
     std::fs::write(file.path(), lines).unwrap();
     let mut load = Command::new(program("storeload"));
     load.args(["-h", stores.nodes[0].at()]).arg(file.path());
-    let load = load.stderr(Stdio::piped()).spawn().unwrap();
-    slow_down(&stores, BUSY);
+    let mut load = load.stderr(Stdio::piped()).spawn().unwrap();
+    slow_down(&stores, BUSY, &mut load);
     let output = load.wait_with_output().unwrap();
     assert_eq!(ended(&output), (Some(0), String::new()));
     let client = RingClient::connect(&stores.nodes[1].location).unwrap();

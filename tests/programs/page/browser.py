@@ -27,11 +27,11 @@ process = subprocess.Popen([chromium, *options], stdout=subprocess.DEVNULL, stde
 def until(found, seconds):
     """Polls until `found` returns something."""
     deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if (result := found()) is not None:
-            return result
+    while (result := found()) is None:
+        if time.monotonic() > deadline:
+            raise TimeoutError(found)
         time.sleep(0.02)
-    raise TimeoutError(found)
+    return result
 
 
 def port():
@@ -40,13 +40,18 @@ def port():
     return int(lines[0]) if len(lines) > 1 else None
 
 
+def first_page(at: int) -> str | None:
+    """The browser listens before it has opened a page."""
+    with urllib.request.urlopen(f"http://127.0.0.1:{at}/json/list") as answer:
+        pages = [target for target in json.load(answer) if target["type"] == "page"]
+    return pages[0]["webSocketDebuggerUrl"] if pages else None
+
+
 class Page:
     """One page, and what it has said and asked for."""
 
     def __init__(self, at):
-        with urllib.request.urlopen(f"http://127.0.0.1:{at}/json/list") as answer:
-            pages = [target for target in json.load(answer) if target["type"] == "page"]
-        self.socket = websocket.create_connection(pages[0]["webSocketDebuggerUrl"], timeout=30)
+        self.socket = websocket.create_connection(until(lambda: first_page(at), 60), timeout=60)
         self.number, self.console, self.requests = 0, [], []
         for domain in ["Page", "Runtime", "Log", "Network"]:
             self.call(f"{domain}.enable")
