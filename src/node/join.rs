@@ -111,7 +111,6 @@ impl Node {
             return Ok(None);
         }
         drop(state);
-        self.announce_wait(None);
         info!(
             "waiting {CALLER_TIMEOUT:?} for members that know this address; --bootstrap does not wait"
         );
@@ -177,7 +176,9 @@ impl Node {
             if others.is_empty() && unresolved.is_none() {
                 return Ok(None);
             }
-            self.announce_wait(others.first());
+            if let Some(peer) = others.first() {
+                self.announce_wait(peer);
+            }
             let (mut failure, mut waits) = (None, None);
             for peer in &others {
                 match self.check_peer(service_type, peer) {
@@ -215,15 +216,11 @@ impl Node {
         }
     }
 
-    /// Tells nodes that ask for which peer this one waits: for itself while no name resolves.
-    fn announce_wait(&self, peer: Option<&Location>) {
+    /// Tells nodes that ask for which peer this one waits, unless they were told of one.
+    fn announce_wait(&self, peer: &Location) {
         let mut state = self.shared.state.lock();
-        let is_named = state
-            .joins
-            .as_ref()
-            .is_some_and(|joins| joins != self.location());
-        if !is_named {
-            state.joins = Some(peer.unwrap_or(self.location()).clone());
+        if state.joins.as_ref() == Some(self.location()) {
+            state.joins = Some(peer.clone());
         }
     }
 

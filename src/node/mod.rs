@@ -321,3 +321,14 @@ impl Node {
         query(&self.shared.state.lock().membership)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_no_entry_point_before_it_has_looked_for_a_peer() {
+        let node = Node::bind(&BindOptions::at(0..=0), "test").unwrap();
+        assert_eq!(node.full_state().joins, Some(node.location().into()));
+    }
+}

@@ -75,7 +75,8 @@ pub(super) struct State {
     pub cut_off_at: i64,
     /// Why the node cannot take part.
     pub failure: Option<Error>,
-    /// The peer through which the node joins, until it has joined.
+    /// The peer through which the node joins, until it has joined. The node itself while it has none:
+    /// it serves calls before it looks for one.
     pub joins: Option<Location>,
     /// The node has joined its network, or started it.
     pub has_joined: bool,
@@ -150,6 +151,7 @@ impl Shared {
             silent: 0,
         };
         let local_peers = LocalPeers::new(&location);
+        let joins = Some(location.clone());
         let config = Config {
             tags,
             ..Config::default()
@@ -172,7 +174,7 @@ impl Shared {
                 hung_at: 0,
                 cut_off_at: 0,
                 failure: None,
-                joins: None,
+                joins,
                 has_joined: false,
                 has_started: false,
                 is_returning: false,
