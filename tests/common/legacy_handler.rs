@@ -73,6 +73,8 @@ pub struct Handler {
     pub service_chain: &'static [&'static str],
     own: Location,
     ring: Arc<Mutex<BTreeSet<Location>>>,
+    /// Of the members at the last lookup. Locked after `ring`.
+    points: Arc<Mutex<HashRing<Location>>>,
     /// A member that is left out of its replies.
     pub hidden: Arc<Mutex<Option<Location>>>,
     /// The dictionary of a store.
@@ -106,6 +108,7 @@ impl Handler {
             service_chain,
             ring: Arc::new(Mutex::new(BTreeSet::from([own.clone()]))),
             own,
+            points: Arc::default(),
             hidden: Arc::default(),
             values: Arc::default(),
             state: Arc::default(),
@@ -195,8 +198,11 @@ impl Handler {
 
     fn owner(&self, key: &[u8]) -> Location {
         let ring = self.ring.lock().unwrap();
-        let ring: HashRing<Location> = ring.iter().cloned().collect();
-        ring.owner(key).unwrap_or(&self.own).clone()
+        let mut points = self.points.lock().unwrap();
+        if !points.nodes().eq(ring.iter()) {
+            *points = ring.iter().cloned().collect();
+        }
+        points.owner(key).unwrap_or(&self.own).clone()
     }
 
     fn learn(&self, location: &Location, mut authorities: Vec<Location>) {

@@ -262,11 +262,12 @@ impl NodeProcess {
             .all(|stat| stat.contains(") T "))
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has ended, perhaps after a handoff.
+    #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
         let mut status = None;
         let name = self.name.clone();
-        eventually(&format!("{name} ends"), SOON, || {
+        eventually(&format!("{name} ends"), 3 * SOON, || {
             status = self.try_wait();
             status.is_some()
         });

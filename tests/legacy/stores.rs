@@ -328,12 +328,7 @@ fn what_could_not_be_handed_over_is_counted_and_is_a_failure() {
     x.hang();
     load(&a, 10);
     a.signal("TERM");
-    let mut status = None;
-    eventually("it gives up", 3 * SOON, || {
-        status = a.try_wait();
-        status.is_some()
-    });
-    assert_eq!(status.unwrap().code(), Some(4));
+    assert_eq!(a.wait().code(), Some(4));
     assert!(
         a.says("not handed over and lost: 10 keys"),
         "{:?}",
