@@ -189,12 +189,15 @@ impl NodeProcess {
     /// Waits until the node logs that it serves, and takes its location from that line.
     pub fn wait_until_it_serves(&mut self) {
         const SERVING: &str = "Starting the server at ";
-        self.wait_for(SERVING);
+        // It may read a directory and wait for its peer.
+        eventually(&format!("{} serves", self.name), 3 * SOON, || {
+            self.says(SERVING) || self.try_wait().is_some()
+        });
         let line = self
             .lines()
             .into_iter()
             .find(|line| line.contains(SERVING))
-            .unwrap();
+            .unwrap_or_else(|| panic!("{} has ended: {:?}", self.name, self.lines().last()));
         let (_, rest) = line.split_once(SERVING).unwrap();
         self.location = rest.trim_end_matches('.').parse().unwrap();
     }
