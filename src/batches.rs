@@ -38,6 +38,8 @@ pub fn batches<T: PartialEq + Copy>(
             batches.push(Batch { target, indexes });
         }
     }
+    // A caller that sends a few at a time must not send all of them to one target.
+    batches.sort_unstable_by_key(|batch| batch.indexes[0]);
     batches
 }
 
@@ -56,9 +58,9 @@ mod tests {
         ];
         let expected = [
             ('a', vec![0, 2]),
+            ('b', vec![1]),
             ('a', vec![3]),
             ('a', vec![4]),
-            ('b', vec![1]),
         ];
         let expected = expected.map(|(target, indexes)| Batch { target, indexes });
         assert_eq!(batches(items, 10), expected);

@@ -1,4 +1,4 @@
-//! Repeating calls: the one loop of nodes and clients, and pauses with jitter, so that callers that failed
+//! Repeating calls: the loop of a caller that waits, and pauses with jitter, so that callers that failed
 //! together do not retry together.
 
 use std::time::Duration;

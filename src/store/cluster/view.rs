@@ -1,11 +1,10 @@
 //! `View`: who owns which keys now, and whether this node may act on that.
 //!
 //! Requests load a [`Routing`] snapshot without a lock. The *rebalance* lock guards the state machine
-//! behind it. The store's own threads take that lock, and so do calls between nodes about the rebalance.
+//! behind it. The store's own threads take that lock, and requests only while members change or fail.
 //! It is held to decide, never during a call, a scan or a log line. Every change publishes another
 //! snapshot, and wakes the threads that wait here. So does the end of the store.
 
-use std::convert::Infallible;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +16,7 @@ use arc_swap::{ArcSwap, Guard};
 use crate::error::Error;
 use crate::location::Location;
 use crate::node::Node;
-use crate::retry::{jittered, until_done};
+use crate::retry::jittered;
 use crate::shutdown::Shutdown;
 use crate::store::consensus::Agreement;
 use crate::store::placement::{Key, NodeId};
@@ -237,21 +236,6 @@ impl View {
         self.pause();
         self.retries.fetch_add(1, Relaxed);
         true
-    }
-
-    /// [`until_done`] for a request with that deadline.
-    pub fn repeat_until<T>(
-        &self,
-        deadline: Instant,
-        count: usize,
-        mut attempt: impl FnMut(&mut [Option<T>]),
-    ) -> Vec<Option<T>> {
-        let attempt = |results: &mut [Option<T>]| {
-            attempt(results);
-            Ok::<_, Infallible>(())
-        };
-        let Ok(results) = until_done(count, attempt, |_| self.pause_until(deadline));
-        results
     }
 
     /// Milliseconds since the store started.

@@ -108,7 +108,7 @@ impl FastCalls {
             let result = result.map_err(String::as_str);
             responder.reply(&write_reply(sequence, result), result.is_err());
         };
-        self.writer.start_write(request, on_done);
+        self.writer.start_write((request, Box::new(on_done)));
         Some(call.len() - rest.len())
     }
 }

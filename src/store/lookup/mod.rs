@@ -5,6 +5,7 @@
 
 mod forwarder;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use log::debug;
 use self::forwarder::{ReadForwarder, ReadReply, ReadRequest};
 use crate::batches::fitting;
 use crate::diststore::TStoreSyncClient;
+use crate::retry::until_done;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
@@ -95,10 +97,13 @@ impl Lookup {
         deadline: Instant,
         asks_legacy: bool,
     ) -> Vec<Option<Option<Entry>>> {
-        self.view.repeat_until(deadline, keys.len(), |results| {
+        let attempt = |results: &mut [_]| {
             let remote = self.read_local_keys(keys, results, asks_legacy);
             self.read_remote_keys(remote, results, deadline);
-        })
+            Ok::<_, Infallible>(())
+        };
+        let Ok(results) = until_done(keys.len(), attempt, |_| self.view.pause_until(deadline));
+        results
     }
 
     /// Asks another owner in that placement once. `on_held` gets what it holds, or None without an

@@ -89,11 +89,15 @@ impl WriteForwarder {
         self.calls.call(writes.into_iter().map(write).collect())
     }
 
-    /// Sends a write to its primary. `on_reply` gets no reply if it may or may not have been executed, and
-    /// must not block. Blocks for one call at most.
-    pub fn start(&self, write: WriteRequest, on_reply: OnReply<WriteReply>) {
-        let to = primary_of(&write).location.clone();
-        self.calls.submit(vec![(to, write, on_reply)]);
+    /// Sends writes to their primaries. `on_reply` gets no reply to one that may or may not have been
+    /// executed, and must not block. Never blocks, or if it `may_call`, for one call.
+    pub fn start(&self, writes: Vec<(WriteRequest, OnReply<WriteReply>)>, may_call: bool) {
+        let write = |(write, on_reply)| (primary_of(&write).location.clone(), write, on_reply);
+        let writes = writes.into_iter().map(write).collect();
+        match may_call {
+            true => self.calls.submit(writes),
+            false => self.calls.post(writes),
+        }
     }
 }
 

@@ -1,6 +1,11 @@
 //! `Writer`: takes a client's write to the primary of its key, and repeats that until it has a result.
+//!
+//! No thread waits for a write here, and no write waits for the primary of another one. Those that need
+//! another attempt are queued for the *retrier*, a thread that runs only while there are any.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
@@ -16,10 +21,13 @@ use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteRepl
 use crate::store::splits::refusals::Refusals;
 use crate::store::types::{CALL_TIMEOUT, Mutation, NOT_IN_TIME, Refusal};
 use crate::store::versions::Value;
-use crate::sys::{Instant, thread};
+use crate::sys::{Instant, Mutex, mpsc, thread};
 
 /// What a caller gets for a write.
 pub(crate) type Written = Result<WriteOutcome, Refusal>;
+
+/// A write without a result, and what gets the result. That is called on any thread, and must not block.
+type OpenWrite = (WriteRequest, Box<dyn FnOnce(Written) + Send>);
 
 /// Accepts the writes of this node's clients. Shared by threads.
 pub(crate) struct Writer {
@@ -27,6 +35,8 @@ pub(crate) struct Writer {
     refusals: Arc<Refusals>,
     limits: StoreLimits,
     forwarder: WriteForwarder,
+    /// The writes that need another attempt. None while there is no retrier. Held briefly.
+    waiting: Mutex<Option<Vec<OpenWrite>>>,
     /// Names writes that clients have not named.
     pub ids: WriteIds,
 }
@@ -59,6 +69,7 @@ impl Writer {
             refusals: refusals.clone(),
             limits,
             forwarder: WriteForwarder::new(peers.primaries.clone(), on_failed, execute),
+            waiting: Mutex::default(),
             ids: WriteIds::default(),
         })
     }
@@ -68,45 +79,52 @@ impl Writer {
         WriteRequest::new(mutation, self.ids.next(), CALL_TIMEOUT)
     }
 
-    /// Writes `value`, or deletes the key without one. Blocks for ten seconds at most.
-    pub fn write(&self, key: &[u8], value: Option<&[u8]>, if_version: Option<i64>) -> Written {
+    /// Writes `value`, or deletes the key without one. Blocks until it has a result.
+    pub fn write(
+        self: &Arc<Self>,
+        key: &[u8],
+        value: Option<&[u8]>,
+        if_version: Option<i64>,
+    ) -> Written {
         let mut request = self.request((key.to_vec(), value.map(|value| Value::of(key, value))));
         request.condition = if_version.map(Condition::Version);
         self.write_requests(vec![request])?.swap_remove(0)
     }
 
-    /// Executes writes. Blocks until their deadlines at most.
+    /// Executes writes. Of several of one key the last one stays: it starts when the others are done,
+    /// because a repeated attempt of theirs could overtake it. Blocks until all have a result.
     ///
     /// # Errors
     /// As for [`check_writes`](Writer::check_writes): then none is written.
-    pub fn write_requests(&self, requests: Vec<WriteRequest>) -> Result<Vec<Written>, Refusal> {
+    pub fn write_requests(
+        self: &Arc<Self>,
+        requests: Vec<WriteRequest>,
+    ) -> Result<Vec<Written>, Refusal> {
         self.check_writes(&requests)?;
-        Ok(self.write_until_done(requests))
+        let (mut results, last) = (vec![None; requests.len()], last_of_several(&requests));
+        let all = requests.into_iter().enumerate();
+        let (first, second): (Vec<_>, Vec<_>) = all.partition(|(index, _)| !last.contains(index));
+        for writes in [first, second].into_iter().filter(|it| !it.is_empty()) {
+            let (sender, receiver) = mpsc::channel();
+            let open = writes.into_iter().map(move |(index, request)| {
+                let sender = sender.clone();
+                // The receiver is there until all senders are gone.
+                let on_done = move |result| drop(sender.send((index, result)));
+                (request, Box::new(on_done) as _)
+            });
+            self.send(open.collect(), true);
+            for (index, result) in receiver {
+                results[index] = Some(result);
+            }
+        }
+        let or_late = |result: Option<Written>| result.unwrap_or_else(late);
+        Ok(results.into_iter().map(or_late).collect())
     }
 
-    /// Starts a write that was checked. `on_done` gets the result, on any thread, and must not block.
-    /// Blocks for one call at most.
-    pub fn start_write(
-        self: &Arc<Self>,
-        mut request: WriteRequest,
-        on_done: impl FnOnce(Written) + Send + 'static,
-    ) {
-        let (writer, attempt) = (self.clone(), self.attempt(&mut request));
-        let on_reply = move |reply: Option<WriteReply>| {
-            if let Some(result) = reply.and_then(WriteReply::into_result) {
-                return on_done(result);
-            }
-            // It takes longer. Without a thread the connection is closed.
-            let thread = thread::Builder::new().name("writer".into());
-            let _ = thread.spawn(move || {
-                writer.view.pause_until(request.deadline);
-                on_done(writer.write_until_done(vec![request]).swap_remove(0));
-            });
-        };
-        match attempt {
-            Some(attempt) => self.forwarder.start(attempt, Box::new(on_reply)),
-            None => on_reply(None),
-        }
+    /// Starts a write that was checked. It has a result by its deadline, or at the end of the call that
+    /// is in progress then. Blocks for one call at most.
+    pub fn start_write(self: &Arc<Self>, write: OpenWrite) {
+        self.send(vec![write], true);
     }
 
     /// Can these writes be started?
@@ -132,34 +150,73 @@ impl Writer {
         Ok(())
     }
 
-    fn write_until_done(&self, mut requests: Vec<WriteRequest>) -> Vec<Written> {
-        let Some(deadline) = requests.iter().map(|request| request.deadline).max() else {
-            return Vec::new();
-        };
-        let results = self.view.repeat_until(deadline, requests.len(), |results| {
-            let now = Instant::now();
-            let (open, attempts): (Vec<_>, Vec<_>) = results
-                .iter_mut()
-                .zip(&mut requests)
-                .filter(|(result, request)| result.is_none() && now < request.deadline)
-                .filter_map(|(result, request)| Some((result, self.attempt(request)?)))
-                .unzip();
-            for (result, reply) in open.into_iter().zip(self.forwarder.send(attempts)) {
-                *result = reply.and_then(WriteReply::into_result);
-            }
-        });
-        let or_late = |result: Option<Written>| result.unwrap_or_else(|| Err(late()));
-        results.into_iter().map(or_late).collect()
+    /// Makes one attempt for each write, at its primary, which may be this node. Blocks for one call if it
+    /// `may_call`.
+    fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, may_call: bool) {
+        let routing = self.view.routing().clone();
+        let mut attempts = Vec::with_capacity(writes.len());
+        for (mut request, on_done) in writes {
+            let Some(primary) = routing.primary(Key::new(&request.key)) else {
+                self.retry_later((request, on_done));
+                continue;
+            };
+            let attempt = request.attempt(SentTo::Primary(primary.clone()));
+            let writer = self.clone();
+            let on_reply = move |reply: Option<_>| match reply.and_then(WriteReply::into_result) {
+                Some(result) => on_done(result),
+                None => writer.retry_later((request, on_done)),
+            };
+            attempts.push((attempt, Box::new(on_reply) as _));
+        }
+        self.forwarder.start(attempts, may_call);
     }
 
-    /// The next attempt of a write. None while its key has no primary.
-    fn attempt(&self, request: &mut WriteRequest) -> Option<WriteRequest> {
-        let primary = self.view.routing().primary(Key::new(&request.key))?.clone();
-        Some(request.attempt(SentTo::Primary(primary)))
+    /// Leaves a write to the retrier, which is started if there is none.
+    fn retry_later(self: &Arc<Self>, write: OpenWrite) {
+        match &mut *self.waiting.lock() {
+            Some(waiting) => return waiting.push(write),
+            none => *none = Some(vec![write]),
+        }
+        let (writer, thread) = (self.clone(), thread::Builder::new().name("retrier".into()));
+        if thread.spawn(move || writer.retry()).is_err() {
+            let writes = self.waiting.lock().take().into_iter().flatten();
+            writes.for_each(|(_, on_done)| on_done(late()));
+        }
+    }
+
+    /// The retrier: makes further attempts until no write is left that needs one.
+    fn retry(self: &Arc<Self>) {
+        loop {
+            self.view.pause();
+            let mut writes = match &mut *self.waiting.lock() {
+                Some(waiting) if !waiting.is_empty() => std::mem::take(waiting),
+                idle => {
+                    *idle = None;
+                    return;
+                }
+            };
+            let (now, is_stopped) = (Instant::now(), self.view.is_stopped());
+            let over = writes.extract_if(.., |(request, _)| now >= request.deadline || is_stopped);
+            over.for_each(|(_, on_done)| on_done(late()));
+            self.view.retries.fetch_add(writes.len() as u64, Relaxed);
+            self.send(writes, false);
+        }
     }
 }
 
-/// Why a write without a result is given up.
-fn late() -> Refusal {
-    format!("the primary and all owners of the key {NOT_IN_TIME}; the write may have taken effect")
+/// The indexes of the last writes of those keys that have several.
+fn last_of_several(requests: &[WriteRequest]) -> BTreeSet<usize> {
+    let mut by_key = BTreeMap::new();
+    for (index, request) in requests.iter().enumerate() {
+        let entry = by_key.entry(&request.key);
+        entry.and_modify(|last| *last = Some(index)).or_insert(None);
+    }
+    by_key.into_values().flatten().collect()
+}
+
+/// The result of a write that has got none in time.
+fn late() -> Written {
+    Err(format!(
+        "the primary and all owners of the key {NOT_IN_TIME}; the write may have taken effect"
+    ))
 }
