@@ -188,6 +188,13 @@ impl Core {
         !gone.is_empty()
     }
 
+    /// Has the member at that location reported since this process started?
+    pub fn has_heard(&self, location: &Location) -> bool {
+        let known = self.configuration.known();
+        let mut there = known.filter(|it| it.node.location == *location);
+        there.all(|seat| self.peers.report_of(seat.voter).is_some())
+    }
+
     /// The process ends. It only votes from now on, so that the others can drop it.
     pub fn say_goodbye(&mut self) {
         self.has_said_goodbye = true;

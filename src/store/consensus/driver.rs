@@ -165,9 +165,12 @@ impl Consensus {
                 if self.agreement.now() >= forced_at
                     && std::mem::take(&mut self.state.lock().is_forced)
                 {
-                    targets
-                        .iter()
-                        .for_each(|target| _ = self.declare_gone(target));
+                    // Not by the age of their reports: this process may have been paused.
+                    let is_missing =
+                        |at: &&Location| self.step(|core, _| core.has_heard(at)) == Some(false);
+                    for missing in targets.iter().filter(is_missing) {
+                        self.declare_gone(missing);
+                    }
                 }
                 let ended = std::mem::take(&mut self.state.lock().ended_callers);
                 ended
