@@ -81,10 +81,11 @@ class Router:
             if any(write.is_retry for write in writes):
                 raise Unavailable(f"{e}; an earlier attempt {IN_DOUBT}") from None
             raise
-        for write, result in zip(writes, results):
-            if result.refused is not None:
-                is_late = NOT_IN_TIME in result.refused or IN_DOUBT in result.refused
-                raise (Unavailable if is_late else Refused)(f"{write.key!r:.60}: {result.refused}")
+        refused = [(write.key, it.refused) for write, it in zip(writes, results) if it.refused is not None]
+        late = [(key, why) for key, why in refused if NOT_IN_TIME in why or IN_DOUBT in why]
+        if refused:
+            key, why = (late or refused)[0]  # a refusal must not hide a write that may have taken effect
+            raise (Unavailable if late else Refused)(f"{key!r:.60}: {why}")
         return results
 
     def _until_done(
@@ -97,6 +98,8 @@ class Router:
         while now() < deadline:
             left = [index for index in range(len(keys)) if index not in results]
             for name, indexes in self._by_node(keys, left, reads, deadline).items():
+                if now() >= deadline:  # a node without time to reply would count as failed
+                    break
                 call = partial(at_serving_node, partial(attempt, indexes))
                 try:
                     replies = self._peers.call(name, call, min(ATTEMPT_TIMEOUT, deadline - now()))
