@@ -73,7 +73,7 @@ fn undo() {
 pub(super) fn end(status: i32) -> ! {
     undo();
     super::log::flush();
-    std::process::exit(status)
+    crate::sys::process::exit(status)
 }
 
 /// A program waits, and this is what it sees: if `--timeout` ends it, its message says that too.
@@ -126,6 +126,10 @@ pub(crate) fn end_with_reader() -> Result<(), Error> {
 
 /// From now on calls this, and nothing else, at SIGINT (ctrl-C), SIGTERM and SIGHUP.
 pub(super) fn set_handler(on_signal: impl FnMut() + Send + 'static) {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+        return kernel.set_signal_handler(Box::new(on_signal));
+    }
     let before = ON_SIGNAL.lock().replace(Box::new(on_signal));
     let call = || {
         ON_SIGNAL

@@ -88,26 +88,18 @@ struct Options {
 
 /// The program.
 pub fn main() -> ExitCode {
-    cli::run(false, |options: Options| {
-        cli::end_while_starting();
-        run(&options, Directory::open, |node, store| {
-            cli::end_node_on_signals(node, move || store.at_risk())
-        })
-    })
+    cli::run(false, |options: Options| run(&options, Directory::open))
 }
 
-/// The program in a simulator, with that command line. `engine` keeps the rows of its directory, and
-/// `on_bound` gets what stands for its signals.
+/// The program in a simulator, with that command line. `engine` keeps the rows of its directory.
 #[cfg(feature = "testing")]
 pub fn simulate(
     line: &str,
     engine: std::sync::Arc<dyn crate::store::durable::engine::Engine>,
-    on_bound: impl FnOnce(&crate::shutdown::Shutdown),
 ) -> Result<(), Error> {
     run(
         &Options::parse_from(line.split_whitespace()),
         |path, sync, network| Directory::open_with(path, sync, network, |_, _| Ok(engine)),
-        |node, _| on_bound(node.endpoint().shutdown()),
     )
 }
 
@@ -115,8 +107,8 @@ pub fn simulate(
 fn run(
     options: &Options,
     open: impl FnOnce(&Path, SyncMode, Option<&str>) -> Result<Directory, Error>,
-    on_bound: impl FnOnce(&Node, StoreHandler),
 ) -> Result<(), Error> {
+    cli::end_while_starting();
     let mut bind = options.node.bind_options(PORTS)?;
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
@@ -151,7 +143,8 @@ fn run(
     #[cfg(feature = "testing")]
     store.delay_pages(std::time::Duration::from_millis(options.page_delay));
     let handler = StoreHandler::new(store);
-    on_bound(&node, handler.clone());
+    let store = handler.clone();
+    cli::end_node_on_signals(&node, move || store.at_risk());
     let mut peers = options.node.peers(&node);
     if is_recovered {
         handler.find_members(&peers)?;

@@ -13,12 +13,11 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::location::Location;
-use crate::sys::{Condvar, Instant, Mutex, mpsc, thread};
+use crate::sys::{Condvar, Instant, Mutex, mpsc, process, thread};
 
 /// While a call takes longer than this, a thread that submits an item makes the next call.
 const MAX_WAIT: Duration = Duration::from_millis(20);

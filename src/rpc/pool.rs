@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::net::Shutdown;
-use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -15,7 +14,7 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::message::{Input, Output, client_protocols};
-use crate::sys::{Instant, Mutex, TcpStream, reset_on_close};
+use crate::sys::{Instant, Mutex, TcpStream, process, reset_on_close};
 
 /// Connections with clients `C`, several to each location. Shared by threads; a call has a
 /// connection to itself.

@@ -26,12 +26,12 @@ pub(crate) use simulated::{
     locks::{Condvar, Mutex},
     mpsc,
     net::{TcpListener, TcpStream, listen, reset_on_close, resolve, send_now, wait_readable},
-    thread,
+    process, thread,
 };
 #[cfg(not(feature = "testing"))]
 pub(crate) use {
     net::{listen, reset_on_close, resolve, send_now, wait_readable},
     parking_lot::{Condvar, Mutex},
     std::net::{TcpListener, TcpStream},
-    std::{sync::mpsc, thread},
+    std::{process, sync::mpsc, thread},
 };

@@ -3,18 +3,20 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::info;
+use thrifty_p2p::cli;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{NodeStats, Phase, StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::programs::storeserver;
-use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::shutdown::Shutdown;
+use thrifty_p2p::rpc::dialer::{self, Dialer, Input, Output};
 use thrifty_p2p::status::store::StoreStatus;
+use thrifty_p2p::sys::simulated::process;
 
 use crate::disk::{Disk, Health};
 use crate::kernel::{
@@ -34,28 +36,25 @@ pub fn client(host: Host) -> StoreClient {
     StoreClient::new(location(host))
 }
 
+/// Calls a node as a generated client does: once, on a connection of its own.
+pub fn call<T>(
+    host: Host,
+    body: impl FnOnce(&mut StoreSyncClient<Input, Output>) -> thrift::Result<T>,
+) -> Result<T, Error> {
+    dialer::call(StoreSyncClient::new, &location(host), body)
+}
+
 /// What a node tells `storestatus`, if it replies.
 pub fn stats(host: Host) -> Option<NodeStats> {
-    Dialer::default()
-        .call(StoreSyncClient::new, &location(host), |node| {
-            node.stats(false)
-        })
-        .ok()
+    call(host, |node| node.stats(false)).ok()
 }
 
 /// Nodes are on the hosts from 1 on, one on each.
 pub struct Cluster {
     options: String,
     /// The last process of each host.
-    nodes: BTreeMap<Host, Arc<Node>>,
+    nodes: BTreeMap<Host, ProcessId>,
     disks: BTreeMap<Host, Arc<Disk>>,
-}
-
-#[derive(Default)]
-struct Node {
-    process: OnceLock<ProcessId>,
-    shutdown: OnceLock<Shutdown>,
-    end: OnceLock<Result<(), String>>,
 }
 
 impl Cluster {
@@ -85,16 +84,13 @@ impl Cluster {
 
     /// The hosts whose node has not ended.
     pub fn running(&self) -> Vec<Host> {
-        self.nodes
-            .keys()
-            .copied()
-            .filter(|host| self.end(*host).is_none())
-            .collect()
+        let hosts = self.nodes.keys().copied();
+        hosts.filter(|host| self.end(*host).is_none()).collect()
     }
 
-    /// How the last node of a host has ended, if it has.
-    pub fn end(&self, host: Host) -> Option<&Result<(), String>> {
-        self.nodes[&host].end.get()
+    /// The exit status of the last node of a host, if that has ended.
+    pub fn end(&self, host: Host) -> Option<i32> {
+        kernel::status(self.nodes[&host])
     }
 
     /// A host that has had no node.
@@ -104,11 +100,8 @@ impl Cluster {
 
     /// Starts a node that names all running ones as its peers.
     pub fn start(&mut self, host: Host) {
-        let peers: Vec<String> = self
-            .running()
-            .into_iter()
-            .map(|peer| location(peer).to_string())
-            .collect();
+        let peers = self.running().into_iter().map(location);
+        let peers: Vec<String> = peers.map(|peer| peer.to_string()).collect();
         match peers.is_empty() {
             true => self.start_with(host, "--bootstrap"),
             false => self.start_with(host, &format!("-h {}", peers.join(","))),
@@ -118,42 +111,36 @@ impl Cluster {
     /// Starts a node with further options, and with the directory that its host has.
     pub fn start_with(&mut self, host: Host, more: &str) {
         let options = self.options.replace("--data", &format!("--data {host}"));
-        let line = format!(
-            "storeserver --bind {} -p 9900 {options} {more}",
-            address_of(host)
-        );
+        let address = address_of(host);
+        let line = format!("storeserver --bind {address} -p 9900 {options} {more}");
         info!("starts .{host}: {line}");
         // A simulated process that is killed keeps its files open.
         if let Ok(lock) = fs::read(format!("{host}/lock")) {
             fs::remove_file(format!("{host}/lock")).unwrap();
             fs::write(format!("{host}/lock"), lock).unwrap();
         }
-        let (node, disk) = (
-            Arc::new(Node::default()),
-            self.disks.entry(host).or_default().clone(),
-        );
-        self.nodes.insert(host, node.clone());
+        let disk = self.disks.entry(host).or_default().clone();
         kernel::set_online(host, true);
         let process = kernel::start(host, move || {
-            let on_bound = |shutdown: &Shutdown| _ = node.shutdown.set(shutdown.clone());
-            let end = storeserver::simulate(&line, disk, on_bound).map_err(|e| e.to_string());
-            info!("has ended: {end:?}");
-            node.end.set(end).unwrap();
+            if let Err(e) = storeserver::simulate(&line, disk) {
+                info!("has failed: {e}");
+                let status = (0..=u8::MAX).find(|status| cli::status(&e) == (*status).into());
+                process::exit(status.unwrap().into());
+            }
         });
-        self.nodes[&host].process.set(process).unwrap();
+        self.nodes.insert(host, process);
     }
 
     /// Does something to the process of a host, unless that has ended.
     fn signal(&self, host: Host, what: &str, act: impl FnOnce(ProcessId)) {
         if self.end(host).is_none() {
             info!("{what} .{host}");
-            act(*self.nodes[&host].process.get().unwrap());
+            act(self.nodes[&host]);
         }
     }
 
     pub fn kill(&self, host: Host) {
         self.signal(host, "kills", kernel::kill);
-        let _ = self.nodes[&host].end.set(Err("killed".into()));
     }
 
     /// The host stays silent until a node is started on it.
@@ -164,20 +151,14 @@ impl Cluster {
         self.disks[&host].cut_power();
     }
 
-    /// Asks a node to leave. One that has not bound its port just ends.
     pub fn interrupt(&self, host: Host) {
-        match self.nodes[&host].shutdown.get().cloned() {
-            Some(shutdown) => self.signal(host, "presses ctrl-C at", |process| {
-                kernel::spawn_in(process, move || shutdown.request())
-            }),
-            None => self.kill(host),
-        }
+        self.signal(host, "presses ctrl-C at", kernel::interrupt);
     }
 
     /// Lets a node leave, and waits for that.
     pub fn leave(&self, host: Host) {
         self.interrupt(host);
-        assert_eq!(self.wait_for_end(host), &Ok(()));
+        assert_eq!(self.wait_for_end(host), 0);
     }
 
     /// All hosts lose power, start again in any order, and settle.
@@ -191,8 +172,8 @@ impl Cluster {
         self.settle();
     }
 
-    /// Waits for the end of a node.
-    pub fn wait_for_end(&self, host: Host) -> &Result<(), String> {
+    /// Waits for the end of a node, and returns its exit status.
+    pub fn wait_for_end(&self, host: Host) -> i32 {
         eventually(SETTLE_TIME, || self.end(host).is_some());
         self.end(host)
             .unwrap_or_else(|| panic!(".{host} does not end"))
@@ -255,12 +236,8 @@ impl Cluster {
 
     /// Spoils the links between these hosts and all other nodes, in both directions. Clients reach all.
     pub fn split(&self, side: &[Host], link: Link) {
-        let others: Vec<Host> = self
-            .nodes
-            .keys()
-            .copied()
-            .filter(|host| !side.contains(host))
-            .collect();
+        let mut others: Vec<Host> = self.nodes.keys().copied().collect();
+        others.retain(|host| !side.contains(host));
         self.spoil(side, &others, link);
         self.spoil(&others, side, link);
     }
@@ -272,11 +249,8 @@ impl Cluster {
 
     /// `storestatus --declare-gone`, at the first node that runs.
     pub fn declare_gone(&self, host: Host) {
-        let declared = StoreStatus::declare_gone(
-            &Dialer::default(),
-            &location(self.running()[0]),
-            &location(host),
-        );
+        let at = location(self.running()[0]);
+        let declared = StoreStatus::declare_gone(&Dialer::default(), &at, &location(host));
         info!("declares .{host} gone: {declared:?}");
     }
 
@@ -284,13 +258,11 @@ impl Cluster {
     pub fn settle(&self) {
         if !eventually(SETTLE_TIME, || self.is_settled()) {
             for host in self.running() {
-                info!(
-                    ".{host}: {:?}",
-                    stats(host).map(|stats| NodeStats {
-                        server: None,
-                        ..stats
-                    })
-                );
+                let stats = stats(host).map(|all| NodeStats {
+                    server: None,
+                    ..all
+                });
+                info!(".{host}: {stats:?}");
             }
             panic!("the network does not settle within {SETTLE_TIME:?}");
         }
@@ -300,8 +272,7 @@ impl Cluster {
     fn is_settled(&self) -> bool {
         let (running, mut placement) = (self.running(), None);
         let is_settled = |host: &Host| {
-            let ask = |node: &mut StoreSyncClient<_, _>| Ok((node.get_all()?, node.stats(false)?));
-            let reply = Dialer::default().call(StoreSyncClient::new, &location(*host), ask);
+            let reply = call(*host, |node| Ok((node.get_all()?, node.stats(false)?)));
             reply.is_ok_and(|(ring, stats)| {
                 ring.len() == running.len()
                     && (stats.serving, stats.phase) == (Some(true), Some(Phase::SETTLED))

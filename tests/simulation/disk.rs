@@ -17,7 +17,7 @@ use crate::kernel::{below, ms, one_in, sleep, up_to};
 pub enum Health {
     #[default]
     Good,
-    /// A sync does not return.
+    /// A sync or a read does not return.
     Stalled,
     /// A sync returns an error.
     Failing,
@@ -52,6 +52,12 @@ impl Disk {
         self.0.lock().unwrap()
     }
 
+    fn wait_while_stalled(&self) {
+        while self.contents().health == Health::Stalled {
+            sleep(ms(100));
+        }
+    }
+
     pub fn set_health(&self, health: Health) {
         self.contents().health = health;
     }
@@ -71,9 +77,7 @@ impl Engine for Disk {
 
     fn sync(&self) -> io::Result<()> {
         sleep(up_to(if one_in(10) { 30 } else { 3 }));
-        while self.contents().health == Health::Stalled {
-            sleep(ms(100));
-        }
+        self.wait_while_stalled();
         let contents = &mut *self.contents();
         match contents.health {
             Health::Failing => return Err(io::Error::other("Input/output error")),
@@ -93,6 +97,7 @@ impl Engine for Disk {
 
     /// Syncs what it has found, as the real engine does.
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {
+        self.wait_while_stalled();
         let rows = {
             let contents = &mut *self.contents();
             apply(&mut contents.synced, std::mem::take(&mut contents.unsynced));

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use log::debug;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use thrifty_p2p::client::{Conditional, StoreClient, Versioned};
 use thrifty_p2p::error::Error;
 
@@ -44,10 +44,8 @@ struct KeyRecords {
 
 fn operation(start: Duration, end: Option<Duration>, kind: Kind) -> Operation {
     // No virtual time passes between two calls, and times that touch would count as concurrent.
-    let (start, end) = (
-        start.as_nanos() as u64 + 1,
-        end.map(|end| end.as_nanos() as u64),
-    );
+    let start = start.as_nanos() as u64 + 1;
+    let end = end.map(|end| end.as_nanos() as u64);
     Operation { start, end, kind }
 }
 
@@ -73,7 +71,13 @@ fn has_no_effect(error: &Error) -> bool {
 
 impl Judge {
     fn records(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().unwrap()
+        self.0.lock()
+    }
+
+    fn of(&self, key: &str) -> MappedMutexGuard<'_, KeyRecords> {
+        MutexGuard::map(self.records(), |all| {
+            all.keys.entry(key.into()).or_default()
+        })
     }
 
     /// A value that no other write has.
@@ -90,13 +94,8 @@ impl Judge {
     /// Records an operation that has ended now, or without `is_certain` one that may take effect at any
     /// time from its start on.
     pub fn record(&self, key: &str, start: Duration, kind: Kind, is_certain: bool) {
-        let mut records = self.records();
-        records
-            .keys
-            .entry(key.into())
-            .or_default()
-            .operations
-            .push(operation(start, is_certain.then(now), kind));
+        let operation = operation(start, is_certain.then(now), kind);
+        self.of(key).operations.push(operation);
     }
 
     /// Adds a call to the story.
@@ -107,21 +106,11 @@ impl Judge {
         call: impl Debug,
         answer: Result<impl Debug, &Error>,
     ) {
-        let (start, end, answer) = (
-            start.as_secs_f64(),
-            now().as_secs_f64(),
-            answer.map_err(Error::to_string),
-        );
-        let line = format!(
-            "{start:.6} to {end:.6} .{} {key}: {call:?} -> {answer:?}",
-            kernel::host()
-        );
+        let (start, end) = (start.as_secs_f64(), now().as_secs_f64());
+        let (host, answer) = (kernel::host(), answer.map_err(Error::to_string));
+        let line = format!("{start:.6} to {end:.6} .{host} {key}: {call:?} -> {answer:?}");
         debug!("{line}");
-        writeln!(
-            self.records().keys.entry(key.into()).or_default().calls,
-            "{line}"
-        )
-        .unwrap();
+        writeln!(self.of(key).calls, "{line}").unwrap();
     }
 
     /// Records a write by its result: what it has done, if anything.
@@ -150,22 +139,11 @@ impl Judge {
 
     fn saw(&self, key: &str, start: Duration, version: i64) {
         self.tell(key, start, "version", Ok(version));
-        self.records()
-            .keys
-            .entry(key.into())
-            .or_default()
-            .sightings
-            .push((version, start, now()));
+        self.of(key).sightings.push((version, start, now()));
     }
 
     fn name(&self, key: &str, version: i64, value: u64) {
-        let known = self
-            .records()
-            .keys
-            .entry(key.into())
-            .or_default()
-            .values
-            .insert(version, value);
+        let known = self.of(key).values.insert(version, value);
         assert!(
             known.is_none_or(|known| known == value),
             "version {version} of {key} had {known:?} and {value}"
@@ -182,10 +160,8 @@ impl Judge {
 
     pub fn put(&self, client: &StoreClient, key: &str) -> Result<(), Error> {
         let (start, value) = (now(), self.new_value());
-        let (result, kind) = (
-            client.put(key.as_bytes(), &bytes_of(value)),
-            Kind::Write(value),
-        );
+        let result = client.put(key.as_bytes(), &bytes_of(value));
+        let kind = Kind::Write(value);
         self.wrote(key, start, kind, result.as_ref().map(|()| Some(kind)));
         result
     }
@@ -199,10 +175,8 @@ impl Judge {
         skew: Duration,
     ) -> Result<(), Error> {
         let (start, value) = (now(), self.new_value());
-        let (result, kind) = (
-            client.put_expiring(key.as_bytes(), &bytes_of(value), ttl, None),
-            Kind::Write(value),
-        );
+        let result = client.put_expiring(key.as_bytes(), &bytes_of(value), ttl, None);
+        let kind = Kind::Write(value);
         self.wrote(key, start, kind, result.as_ref().map(|_| Some(kind)));
         if !result.as_ref().is_err_and(has_no_effect) {
             self.record(key, start + ttl.saturating_sub(skew), Kind::Delete, false);

@@ -56,10 +56,8 @@ pub fn simulate(seeds: u64, world: impl FnOnce()) {
 
 /// The same for a world that takes its cases in turn, by the seed.
 pub fn simulate_seeds(seeds: u64, world: impl FnOnce(u64)) {
-    let (only, first) = (
-        number("SIMULATION_SEED"),
-        number("SIMULATION_FIRST").unwrap_or(0),
-    );
+    let only = number("SIMULATION_SEED");
+    let first = number("SIMULATION_FIRST").unwrap_or(0);
     let count = seeds * number("SIMULATION_TIMES").unwrap_or(1);
     let runs = runs(
         only.map_or(first..first + count, |seed| seed..seed + 1),

@@ -11,10 +11,15 @@ use thrifty_p2p::store::placement::{Key, NodeId, Placement};
 
 use crate::cluster::{Cluster, client, location};
 use crate::judge::{Judge, value_of};
-use crate::kernel::{self, Host, below, eventually, ms, wait_for_call};
+use crate::kernel::{self, Host, Link, below, eventually, ms, wait_for_call};
 
 /// The host of the calls that run in the background.
 pub const CLIENT: Host = 100;
+
+/// Copies never arrive, and all other calls do.
+pub const NO_COPIES: Link = Link::DelaysCalls("replicate", ms(1_000_000));
+/// The same of the calls by which keys move.
+pub const NO_PULLS: Link = Link::DelaysCalls("pull", ms(60_000));
 
 /// Derefs to its cluster.
 pub struct Scene {
@@ -44,29 +49,19 @@ impl Scene {
     /// A settled network of N nodes, and their hosts from the key's primary on.
     pub fn of<const N: usize>(options: &str) -> (Scene, [Host; N]) {
         let key = format!("key{}", below(1_000));
-        let owners = owners(&key);
-        (
-            Scene::new::<N>(Cluster::of(N as Host, options), key),
-            owners,
-        )
+        Scene::new(Cluster::of(N as Host, options), key)
     }
 
     /// The same, but the first of those hosts has no node yet.
     pub fn before_join<const N: usize>(options: &str) -> (Scene, [Host; N]) {
         let mut keys = (below(1_000)..).map(|number| format!("key{number}"));
         let key = keys.find(|key| owners::<N>(key)[0] == N as Host).unwrap();
-        let owners = owners(&key);
-        (
-            Scene::new::<N>(Cluster::of(N as Host - 1, options), key),
-            owners,
-        )
+        Scene::new(Cluster::of(N as Host - 1, options), key)
     }
 
-    fn new<const N: usize>(cluster: Cluster, key: String) -> Scene {
-        let (mut others, wanted) = (
-            (0..).map(|number| format!("other{number}")),
-            owners::<N>(&key),
-        );
+    fn new<const N: usize>(cluster: Cluster, key: String) -> (Scene, [Host; N]) {
+        let mut others = (0..).map(|number| format!("other{number}"));
+        let wanted = owners::<N>(&key);
         let neighbor = others.find(|other| owners(other) == wanted).unwrap();
         let scene = Scene {
             cluster,
@@ -76,7 +71,7 @@ impl Scene {
         };
         assert!(scene.put(1));
         scene.write_neighbor(1);
-        scene
+        (scene, wanted)
     }
 
     /// Writes another key of the same owners. Until then the key's last write may be unfinished as they know,
@@ -118,11 +113,8 @@ impl Scene {
         let (judge, key) = (self.judge.clone(), self.key.clone());
         let nodes = hosts.iter().copied().map(location).collect();
         kernel::start(CLIENT, move || {
-            drop(call(
-                &judge,
-                &StoreClient::of(Dialer::default(), nodes),
-                &key,
-            ))
+            let client = StoreClient::of(Dialer::default(), nodes);
+            call(&judge, &client, &key);
         })
     }
 

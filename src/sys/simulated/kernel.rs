@@ -22,6 +22,13 @@ pub trait Kernel: Sync {
     /// Bits that follow from the seed.
     fn random_bits(&self) -> u128;
 
+    /// The id of the caller's process.
+    fn process_id(&self) -> u32;
+    /// From now on a request to end the caller's process calls this, on a thread of that process.
+    fn set_signal_handler(&self, handler: Box<dyn FnMut() + Send>);
+    /// Ends the caller's process with all its threads.
+    fn exit_process(&self, status: i32) -> !;
+
     /// Adds a thread to the caller's process.
     fn add_thread(&self) -> ThreadId;
     /// The first call of that thread. Blocks until it may run.
@@ -55,8 +62,10 @@ pub trait Kernel: Sync {
     fn set_read_timeout(&self, socket: SocketId, timeout: Duration);
     /// Blocks until there are bytes. They stay in the socket if it `is_peek`.
     fn read(&self, socket: SocketId, buffer: &mut [u8], is_peek: bool) -> io::Result<usize>;
-    /// Sends some of the bytes.
-    fn write(&self, socket: SocketId, bytes: &[u8]) -> io::Result<usize>;
+    /// Limits how long a write blocks.
+    fn set_write_timeout(&self, socket: SocketId, timeout: Duration);
+    /// Sends some of the bytes. While the socket's buffer is full, it blocks if it `may_block`, or sends none.
+    fn write(&self, socket: SocketId, bytes: &[u8], may_block: bool) -> io::Result<usize>;
     /// Blocks until a socket can be read. Returns for each whether it can.
     fn wait_readable(&self, sockets: &[SocketId], timeout: Duration) -> Vec<bool>;
     /// Ends one direction, or both.

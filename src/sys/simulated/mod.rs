@@ -5,4 +5,5 @@ pub mod kernel;
 pub(crate) mod locks;
 pub(crate) mod mpsc;
 pub mod net;
+pub mod process;
 pub mod thread;

@@ -76,9 +76,12 @@ impl TcpStream {
 
     pub fn set_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match self {
-            Real(stream) => stream.set_write_timeout(timeout),
-            Simulated(..) => Ok(()),
+            Real(stream) => stream.set_write_timeout(timeout)?,
+            Simulated(kernel, id) => {
+                kernel.set_write_timeout(*id, timeout.unwrap_or(Duration::MAX))
+            }
         }
+        Ok(())
     }
 
     pub fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
@@ -118,7 +121,7 @@ impl Write for &TcpStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Real(stream) => (&*stream).write(bytes),
-            Simulated(kernel, id) => kernel.write(*id, bytes),
+            Simulated(kernel, id) => kernel.write(*id, bytes, true),
         }
     }
 
@@ -156,7 +159,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     match stream {
         Real(stream) => system::send_now(stream, bytes),
-        Simulated(kernel, id) => kernel.write(*id, bytes),
+        Simulated(kernel, id) => kernel.write(*id, bytes, false),
     }
 }
 

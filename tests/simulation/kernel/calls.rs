@@ -5,11 +5,12 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use thrifty_p2p::sys::simulated::kernel::{Kernel, SocketId, ThreadId};
 
-use super::network::{Link, address_of, host_of, method_of};
+use super::network::{Link, Network, address_of, host_of, method_of};
 use super::scheduler::{NOW, Wait, now};
-use super::state::{State, block, block_again, me, run_next, state, wait_for_turn};
+use super::state::{block, block_again, end, me, run_next, state, wait_for_turn, with_network};
 
 /// When a simulation begins, in milliseconds since 1970, and how long its hosts have been on.
 const DATE: i64 = 1_800_000_000_000;
@@ -19,6 +20,38 @@ const CONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Locks that are taken before a thread is preempted.
 static LOCKS_LEFT: AtomicUsize = AtomicUsize::new(0);
+
+/// Blocks until one of the sockets is ready. False after the timeout.
+fn wait_until(
+    is_ready: fn(&Network, SocketId) -> bool,
+    sockets: &[SocketId],
+    timeout: Duration,
+) -> bool {
+    let deadline = now().saturating_add(timeout);
+    while !sockets.iter().any(|id| is_ready(&state().network, *id)) {
+        if now() >= deadline {
+            return false;
+        }
+        block(state(), Wait::Sockets(sockets.to_vec()), deadline - now());
+    }
+    true
+}
+
+/// If the bytes begin a call, those who wait for it act before the caller does anything else.
+fn run_watchers(socket: SocketId, bytes: &[u8]) {
+    let (mut locked, mut is_watched) = (state(), false);
+    let state = &mut *locked;
+    for watcher in &mut state.watchers {
+        if method_of(bytes) == Some(watcher.method.as_bytes()) {
+            watcher.call = Some(state.network.hosts(socket));
+            state.scheduler.wake(watcher.thread);
+            is_watched = true;
+        }
+    }
+    if is_watched {
+        block(locked, Wait::Time, Duration::from_micros(20));
+    }
+}
 
 pub struct SystemCalls;
 
@@ -35,8 +68,24 @@ impl Kernel for SystemCalls {
     }
 
     fn random_bits(&self) -> u128 {
-        let random = &mut state().scheduler.random;
+        let (process, scheduler) = (self.process_id() as usize, &mut state().scheduler);
+        let own = scheduler.processes[process].random.as_mut();
+        let random = own.unwrap_or(&mut scheduler.random);
         u128::from(random.bits()) << 64 | u128::from(random.bits())
+    }
+
+    fn process_id(&self) -> u32 {
+        state().process() as u32
+    }
+
+    fn set_signal_handler(&self, handler: Box<dyn FnMut() + Send>) {
+        state().caller().on_signal = Some(handler);
+    }
+
+    fn exit_process(&self, status: i32) -> ! {
+        end(self.process_id() as usize, status);
+        self.sleep(Duration::MAX);
+        unreachable!("a process that has ended does not run");
     }
 
     fn add_thread(&self) -> ThreadId {
@@ -94,10 +143,8 @@ impl Kernel for SystemCalls {
 
     fn wake(&self, address: usize, count: usize) {
         let mut state = state();
-        let (process, is_there) = (
-            state.process(),
-            |wait: &Wait| matches!(wait, Wait::Address(at) if *at == address),
-        );
+        let process = state.process();
+        let is_there = |wait: &Wait| matches!(wait, Wait::Address(at) if *at == address);
         state.scheduler.wake_where(process, count, is_there);
     }
 
@@ -115,53 +162,44 @@ impl Kernel for SystemCalls {
 
     fn accept(&self, listener: SocketId) -> SocketId {
         self.wait_readable(&[listener], Duration::MAX);
-        state().network.sockets[listener]
-            .backlog
-            .pop_front()
-            .unwrap()
+        let backlog = &mut state().network.sockets[listener].backlog;
+        backlog.pop_front().unwrap()
     }
 
     fn connect(&self, address: SocketAddr, timeout: Duration) -> io::Result<SocketId> {
-        let deadline = now() + timeout;
+        let (deadline, process) = (now() + timeout, state().process());
+        let (from, to) = (state().host(), host_of(address));
         loop {
-            let mut locked = state();
-            let (process, from, to) = (locked.process(), locked.host(), host_of(address));
-            let State {
-                scheduler, network, ..
-            } = &mut *locked;
-            let mut latency = |hosts| network.latency(hosts, &[], &mut scheduler.random);
-            let round_trip = latency((from, to)) + latency((to, from));
-            let (there, back) = (network.link(from, to), network.link(to, from));
+            let [(there, request), (back, reply)] = [(from, to), (to, from)].map(|(from, to)| {
+                let state = &mut *state();
+                let (network, random) = (&state.network, &mut state.scheduler.random);
+                (
+                    network.link(from, to),
+                    network.latency((from, to), &[], random),
+                )
+            });
+            let is_cut = |link| matches!(link, Some(Link::Drops | Link::Rejects | Link::Prohibits));
             let is_rejected = there == Some(Link::Rejects);
-            let is_lost = !is_rejected
-                && [there, back]
-                    .iter()
-                    .flatten()
-                    .any(|link| matches!(link, Link::Drops | Link::Rejects));
-            let (time, left) = (
-                if is_lost { CONNECT_PAUSE } else { round_trip },
-                deadline.saturating_sub(now()),
-            );
-            block(locked, Wait::Time, time.min(left));
+            let is_lost = !is_rejected && (is_cut(there) || is_cut(back));
+            let time = match there {
+                Some(Link::Prohibits) => return Err(Errno::EACCES.into()),
+                _ if is_lost => CONNECT_PAUSE,
+                _ => request + reply,
+            };
+            let left = deadline.saturating_sub(now());
+            self.sleep(time.min(left));
             if time >= left {
                 return Err(ErrorKind::TimedOut.into());
             } else if is_rejected {
                 return Err(ErrorKind::ConnectionRefused.into());
             } else if !is_lost {
-                let State {
-                    scheduler, network, ..
-                } = &mut *state();
-                return network.connect(scheduler, process, address);
+                return with_network(|net, scheduler| net.connect(scheduler, process, address));
             }
         }
     }
 
     fn addresses(&self, socket: SocketId) -> (SocketAddr, SocketAddr) {
-        let sockets = &state().network.sockets;
-        (
-            sockets[socket].address,
-            sockets[sockets[socket].peer].address,
-        )
+        state().network.addresses(socket)
     }
 
     fn set_read_timeout(&self, socket: SocketId, timeout: Duration) {
@@ -169,68 +207,40 @@ impl Kernel for SystemCalls {
     }
 
     fn read(&self, id: SocketId, buffer: &mut [u8], is_peek: bool) -> io::Result<usize> {
-        let mut is_in_time = true;
-        loop {
-            let mut state = state();
-            let socket = &mut state.network.sockets[id];
-            if socket.is_readable() {
-                return socket.read(buffer, is_peek);
-            } else if !is_in_time {
-                return Err(ErrorKind::WouldBlock.into());
-            }
-            let timeout = socket.read_timeout;
-            is_in_time = block(state, Wait::Sockets(vec![id]), timeout);
+        let timeout = state().network.sockets[id].read_timeout;
+        if !wait_until(Network::is_readable, &[id], timeout) {
+            return Err(ErrorKind::WouldBlock.into());
         }
+        with_network(|network, scheduler| network.read(scheduler, id, buffer, is_peek))
     }
 
-    fn write(&self, socket: SocketId, bytes: &[u8]) -> io::Result<usize> {
-        let mut state = state();
-        let State {
-            scheduler,
-            network,
-            watchers,
-            ..
-        } = &mut *state;
-        let count = network.write(scheduler, socket, bytes)?;
-        let Some(method) = method_of(bytes) else {
-            return Ok(count);
-        };
-        let mut is_watched = false;
-        for watcher in watchers
-            .iter_mut()
-            .filter(|watcher| watcher.method.as_bytes() == method)
-        {
-            watcher.call = Some(network.hosts(socket));
-            scheduler.wake(watcher.thread);
-            is_watched = true;
+    fn set_write_timeout(&self, socket: SocketId, timeout: Duration) {
+        state().network.sockets[socket].write_timeout = timeout;
+    }
+
+    fn write(&self, id: SocketId, bytes: &[u8], may_block: bool) -> io::Result<usize> {
+        let owner = state().network.sockets[id].process;
+        assert!(
+            owner == state().process(),
+            "a child writes to its parent's socket"
+        );
+        let timeout = state().network.sockets[id].write_timeout;
+        if may_block && !wait_until(Network::is_writable, &[id], timeout) {
+            return Err(ErrorKind::WouldBlock.into());
         }
-        if is_watched {
-            // They act before the caller does anything else.
-            block(state, Wait::Time, Duration::from_micros(20));
-        }
+        let count = with_network(|network, scheduler| network.write(scheduler, id, bytes))?;
+        run_watchers(id, bytes);
         Ok(count)
     }
 
     fn wait_readable(&self, sockets: &[SocketId], timeout: Duration) -> Vec<bool> {
-        let deadline = now().saturating_add(timeout);
-        loop {
-            let state = state();
-            let readable = sockets
-                .iter()
-                .map(|id| state.network.sockets[*id].is_readable());
-            let readable: Vec<bool> = readable.collect();
-            if readable.contains(&true) || now() >= deadline {
-                return readable;
-            }
-            block(state, Wait::Sockets(sockets.to_vec()), deadline - now());
-        }
+        wait_until(Network::is_readable, sockets, timeout);
+        let network = &state().network;
+        sockets.iter().map(|id| network.is_readable(*id)).collect()
     }
 
     fn shutdown(&self, socket: SocketId, how: Shutdown) {
-        let State {
-            scheduler, network, ..
-        } = &mut *state();
-        network.shutdown(scheduler, socket, how);
+        with_network(|network, scheduler| network.shutdown(scheduler, socket, how));
     }
 
     fn reset_on_close(&self, socket: SocketId) {
@@ -238,9 +248,6 @@ impl Kernel for SystemCalls {
     }
 
     fn close(&self, socket: SocketId) {
-        let State {
-            scheduler, network, ..
-        } = &mut *state();
-        network.close(scheduler, socket);
+        with_network(|network, scheduler| network.close(scheduler, socket));
     }
 }

@@ -9,6 +9,7 @@ mod state;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use thrifty_p2p::membership::Rng;
 use thrifty_p2p::sys::simulated::kernel::KERNEL;
 use thrifty_p2p::sys::simulated::thread::Builder;
 pub use thrifty_p2p::sys::simulated::thread::sleep;
@@ -17,7 +18,7 @@ use network::Network;
 pub use network::{Link, address_of};
 pub use scheduler::{Host, ProcessId, now};
 use scheduler::{Scheduler, Wait};
-use state::{STATE, State, Watcher, block, me, state};
+use state::{STATE, State, Watcher, block, end, me, state, with_network};
 
 /// Makes this process a simulated one, for good. The caller goes on as the only thread of host 0.
 pub fn boot(seed: u64) {
@@ -73,32 +74,53 @@ pub fn start(host: Host, main: impl FnOnce() + Send + 'static) -> ProcessId {
     let process = state().scheduler.add_process(host);
     spawn_in(process, move || {
         main();
-        kill(process);
+        end(process, 0);
     });
     process
 }
 
-/// Starts a thread in a process, as a signal does.
-pub fn spawn_in(process: ProcessId, body: impl FnOnce() + Send + 'static) {
+/// Goes on in a child, which has the caller's memory and none of its threads. The caller's process stands
+/// still for good, as memory cannot be copied.
+pub fn fork(child: impl FnOnce() + Send + 'static) {
+    start(host(), child);
+    state().caller().is_stopped = true;
+    sleep(Duration::MAX);
+}
+
+/// Processes that call this with one seed get the same random bits: they are copies of each other.
+pub fn seed_process(seed: u64) {
+    state().caller().random = Some(Rng::new(seed));
+}
+
+/// The exit status of a process that has ended.
+pub fn status(process: ProcessId) -> Option<i32> {
+    state().scheduler.processes[process].status
+}
+
+fn spawn_in(process: ProcessId, body: impl FnOnce() + Send + 'static) {
     state().new_process = Some(process);
     Builder::new().spawn(body).unwrap();
 }
 
+/// SIGINT or SIGTERM. Without a handler it is lost, as for process 1 of a container.
+pub fn interrupt(process: ProcessId) {
+    let handler = state().scheduler.processes[process].on_signal.take();
+    if let Some(mut handler) = handler {
+        spawn_in(process, move || {
+            handler();
+            state().caller().on_signal.get_or_insert(handler);
+        });
+    }
+}
+
 /// SIGKILL.
 pub fn kill(process: ProcessId) {
-    stop(process);
-    let State {
-        scheduler, network, ..
-    } = &mut *state();
-    network.close_all(scheduler, process);
+    end(process, 137);
 }
 
 /// Resets the connections of a process at its own end, as a proxy may. What it has sent still arrives.
 pub fn reset_connections(process: ProcessId) {
-    let State {
-        scheduler, network, ..
-    } = &mut *state();
-    network.reset_all(scheduler, process);
+    with_network(|network, scheduler| network.reset_all(scheduler, process));
 }
 
 /// SIGSTOP.

@@ -18,6 +18,9 @@ use super::scheduler::{Host, ProcessId, Scheduler, Timer, Wait};
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_millis(3_200);
 
+/// The most bytes that a socket has sent and its peer has not read.
+const BUFFER: usize = 64 * 1024;
+
 /// The address of a host, of a range that is reserved for documentation.
 pub fn address_of(host: Host) -> IpAddr {
     [203, 0, 113, host].into()
@@ -37,6 +40,8 @@ pub enum Link {
     Drops,
     /// A firewall refuses new connections and resets open ones.
     Rejects,
+    /// Nothing arrives, and the sender's own system says so when it connects.
+    Prohibits,
     /// Every packet takes that much longer.
     Delays(Duration),
     /// Calls of one method do.
@@ -53,19 +58,24 @@ enum Packet {
     Reset,
 }
 
+#[derive(Default)]
 pub struct Socket {
-    pub address: SocketAddr,
+    host: Host,
+    port: u16,
     /// The other end. A listener has itself.
-    pub peer: SocketId,
+    peer: SocketId,
     pub read_timeout: Duration,
+    pub write_timeout: Duration,
     pub resets_on_close: bool,
     /// Connections that wait at a listener.
     pub backlog: VecDeque<SocketId>,
-    process: ProcessId,
+    pub process: ProcessId,
     /// What has not arrived at the peer. There is a timer for the first one.
     sent: VecDeque<Packet>,
     /// The pause after the last loss. Zero if the last packet has arrived.
     pause: Duration,
+    /// Bytes that were sent and that the peer has not read.
+    unread: usize,
     received: Vec<u8>,
     has_sent_all: bool,
     has_received_all: bool,
@@ -93,27 +103,46 @@ pub fn method_of(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 impl Socket {
-    pub fn is_readable(&self) -> bool {
-        !self.received.is_empty()
-            || self.has_received_all
-            || self.is_reset
-            || !self.backlog.is_empty()
-    }
-
-    pub fn read(&mut self, buffer: &mut [u8], is_peek: bool) -> io::Result<usize> {
-        if self.received.is_empty() && self.is_reset {
-            return Err(ErrorKind::ConnectionReset.into());
-        }
-        let count = buffer.len().min(self.received.len());
-        buffer[..count].copy_from_slice(&self.received[..count]);
-        if !is_peek {
-            self.received = self.received.split_off(count);
-        }
-        Ok(count)
+    fn address(&self) -> SocketAddr {
+        SocketAddr::new(address_of(self.host), self.port)
     }
 }
 
 impl Network {
+    pub fn is_readable(&self, id: SocketId) -> bool {
+        let socket = &self.sockets[id];
+        let is_empty = socket.received.is_empty() && socket.backlog.is_empty();
+        !is_empty || socket.has_received_all || socket.is_reset
+    }
+
+    pub fn is_writable(&self, id: SocketId) -> bool {
+        let socket = &self.sockets[id];
+        socket.unread < BUFFER || socket.has_sent_all || socket.is_reset
+    }
+
+    pub fn read(
+        &mut self,
+        scheduler: &mut Scheduler,
+        id: SocketId,
+        buffer: &mut [u8],
+        is_peek: bool,
+    ) -> io::Result<usize> {
+        let socket = &mut self.sockets[id];
+        if socket.received.is_empty() && socket.is_reset {
+            return Err(ErrorKind::ConnectionReset.into());
+        }
+        let (count, peer) = (buffer.len().min(socket.received.len()), socket.peer);
+        buffer[..count].copy_from_slice(&socket.received[..count]);
+        if !is_peek {
+            socket.received = socket.received.split_off(count);
+            if !self.is_writable(peer) {
+                self.wake_waiters(scheduler, peer);
+            }
+            self.sockets[peer].unread -= count;
+        }
+        Ok(count)
+    }
+
     pub fn link(&self, from: Host, to: Host) -> Option<Link> {
         if from != to && (self.offline.contains(&from) || self.offline.contains(&to)) {
             return Some(Link::Drops);
@@ -163,38 +192,34 @@ impl Network {
         self.add_socket(process, from, id + 1);
         self.add_socket(self.sockets[listener].process, to, id);
         self.sockets[listener].backlog.push_back(id + 1);
-        self.wake_readers(scheduler, listener);
+        self.wake_waiters(scheduler, listener);
         Ok(id)
     }
 
     fn add_socket(&mut self, process: ProcessId, address: SocketAddr, peer: SocketId) {
         self.sockets.push(Socket {
-            address,
+            host: host_of(address),
+            port: address.port(),
             peer,
-            read_timeout: Duration::MAX,
-            resets_on_close: false,
-            backlog: VecDeque::new(),
             process,
-            sent: VecDeque::new(),
-            pause: Duration::ZERO,
-            received: Vec::new(),
-            has_sent_all: false,
-            has_received_all: false,
-            is_reset: false,
-            is_closed: false,
+            read_timeout: Duration::MAX,
+            write_timeout: Duration::MAX,
+            ..Socket::default()
         });
     }
 
     /// The host of a socket, and that of its peer.
     pub fn hosts(&self, id: SocketId) -> (Host, Host) {
         let socket = &self.sockets[id];
-        (
-            host_of(socket.address),
-            host_of(self.sockets[socket.peer].address),
-        )
+        (socket.host, self.sockets[socket.peer].host)
     }
 
-    /// Now and then it takes only a part, as a socket does whose buffer is full.
+    pub fn addresses(&self, id: SocketId) -> (SocketAddr, SocketAddr) {
+        let socket = &self.sockets[id];
+        (socket.address(), self.sockets[socket.peer].address())
+    }
+
+    /// Takes what the buffer has room for, and now and then less.
     pub fn write(
         &mut self,
         scheduler: &mut Scheduler,
@@ -208,6 +233,8 @@ impl Network {
             0 => bytes.len().min(32 + scheduler.random.below(100)),
             _ => bytes.len(),
         };
+        let count = count.min(BUFFER - self.sockets[id].unread);
+        self.sockets[id].unread += count;
         self.send(scheduler, id, Packet::Bytes(bytes[..count].to_vec()));
         Ok(count)
     }
@@ -215,7 +242,7 @@ impl Network {
     pub fn shutdown(&mut self, scheduler: &mut Scheduler, id: SocketId, how: Shutdown) {
         if how != Shutdown::Write {
             self.sockets[id].has_received_all = true;
-            self.wake_readers(scheduler, id);
+            self.wake_waiters(scheduler, id);
         }
         if how != Shutdown::Read && !std::mem::replace(&mut self.sockets[id].has_sent_all, true) {
             self.send(scheduler, id, Packet::End);
@@ -228,7 +255,7 @@ impl Network {
             return;
         }
         if socket.peer == id {
-            self.listeners.remove(&socket.address);
+            self.listeners.remove(&socket.address());
             for waiting in std::mem::take(&mut socket.backlog) {
                 self.close(scheduler, waiting);
             }
@@ -281,7 +308,7 @@ impl Network {
         let ((from, to), peer) = (self.hosts(id), self.sockets[id].peer);
         let random = &mut scheduler.random;
         match self.link(from, to) {
-            Some(Link::Drops) => self.lose(scheduler, id),
+            Some(Link::Drops | Link::Prohibits) => self.lose(scheduler, id),
             Some(Link::Loses(odds)) if random.below(odds) == 0 => self.lose(scheduler, id),
             Some(Link::Rejects) => self.reset(scheduler, id),
             Some(Link::Breaks(odds)) if random.below(odds) == 0 => {
@@ -330,11 +357,11 @@ impl Network {
             Packet::End => socket.has_received_all = true,
             Packet::Reset => socket.is_reset = true,
         }
-        self.wake_readers(scheduler, id);
+        self.wake_waiters(scheduler, id);
     }
 
-    fn wake_readers(&self, scheduler: &mut Scheduler, id: SocketId) {
-        let is_reader = |wait: &Wait| matches!(wait, Wait::Sockets(all) if all.contains(&id));
-        scheduler.wake_where(self.sockets[id].process, usize::MAX, is_reader);
+    fn wake_waiters(&self, scheduler: &mut Scheduler, id: SocketId) {
+        let is_waiter = |wait: &Wait| matches!(wait, Wait::Sockets(all) if all.contains(&id));
+        scheduler.wake_where(self.sockets[id].process, usize::MAX, is_waiter);
     }
 }

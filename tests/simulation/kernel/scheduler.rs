@@ -59,6 +59,12 @@ pub struct Process {
     pub host: Host,
     /// A process that has ended is stopped for ever. Its threads are not unwound.
     pub is_stopped: bool,
+    /// How it has ended, if it has.
+    pub status: Option<i32>,
+    /// None while it runs.
+    pub on_signal: Option<Box<dyn FnMut() + Send>>,
+    /// Takes the place of the kernel's random bits.
+    pub random: Option<Rng>,
     pub has_lock_waiters: bool,
     threads: Vec<ThreadId>,
     /// Threads that became ready while it was stopped.
@@ -80,23 +86,20 @@ pub struct Scheduler {
 impl Scheduler {
     /// The caller is thread 0 of process 0 on host 0.
     pub fn new(seed: u64) -> Scheduler {
-        let caller = Thread {
-            handle: Some(std::thread::current()),
-            ..Thread::default()
-        };
-        Scheduler {
+        let mut scheduler = Scheduler {
             random: Rng::new(seed),
-            threads: vec![caller],
-            processes: vec![Process {
-                threads: vec![0],
-                ..Process::default()
-            }],
+            threads: Vec::new(),
+            processes: vec![Process::default()],
             trace: 0,
             steps: 0,
             ready: Vec::new(),
             timers: BTreeMap::new(),
             timers_set: 0,
-        }
+        };
+        scheduler.add_thread(0);
+        scheduler.threads[0].handle = Some(std::thread::current());
+        scheduler.ready.clear();
+        scheduler
     }
 
     pub fn add_process(&mut self, host: Host) -> ProcessId {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use thrifty_p2p::sys::simulated::kernel::ThreadId;
 
 use super::network::Network;
-use super::scheduler::{Host, ProcessId, Scheduler, Wait};
+use super::scheduler::{Host, Process, ProcessId, Scheduler, Wait};
 
 /// Taken by the thread that runs, and by new ones to leave their handle.
 pub static STATE: OnceLock<Mutex<State>> = OnceLock::new();
@@ -40,6 +40,12 @@ pub fn state() -> Locked {
     STATE.get().expect("inside `simulate`").lock().unwrap()
 }
 
+/// Does something to the network, which sets timers and wakes threads.
+pub fn with_network<T>(act: impl FnOnce(&mut Network, &mut Scheduler) -> T) -> T {
+    let state = &mut *state();
+    act(&mut state.network, &mut state.scheduler)
+}
+
 /// The thread that runs.
 pub fn me() -> ThreadId {
     RUNNING.load(SeqCst)
@@ -49,6 +55,12 @@ impl State {
     /// The process that runs.
     pub fn process(&self) -> ProcessId {
         self.scheduler.threads[me()].process
+    }
+
+    /// What is known of it.
+    pub fn caller(&mut self) -> &mut Process {
+        let process = self.process();
+        &mut self.scheduler.processes[process]
     }
 
     /// Its host.
@@ -92,4 +104,13 @@ pub fn wait_for_turn(id: ThreadId) {
     while me() != id {
         std::thread::park();
     }
+}
+
+/// Ends a process with that status, unless it has ended.
+pub fn end(process: ProcessId, status: i32) {
+    with_network(|network, scheduler| {
+        scheduler.processes[process].is_stopped = true;
+        scheduler.processes[process].status.get_or_insert(status);
+        network.close_all(scheduler, process);
+    });
 }

@@ -95,8 +95,7 @@ fn no_clock_at_any_role_costs_a_value_or_changes_its_time_to_live() {
         cluster.set_clock(host, -sign * error);
         write(2, b"second");
         let leaver = host.max(1);
-        cluster.interrupt(leaver);
-        assert_eq!(cluster.wait_for_end(leaver), &Ok(()));
+        cluster.leave(leaver);
         cluster.start(leaver);
         cluster.settle();
         check(leaver, b"second");

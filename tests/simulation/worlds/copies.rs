@@ -5,10 +5,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Host, Link, any, ms, one_in, sleep, up_to};
 use crate::run::simulate;
-use crate::scene::{Scene, next_call};
-
-/// Copies never arrive, and all other calls do.
-const NO_COPIES: Link = DelaysCalls("replicate", ms(1_000_000));
+use crate::scene::{NO_COPIES, Scene, next_call};
 
 /// A write at the first of `nodes` has reached all owners but one.
 fn write_without(scene: &Scene, nodes: &[Host], missed: Host) {

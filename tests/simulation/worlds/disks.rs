@@ -99,7 +99,7 @@ fn a_disk_that_fails_or_stalls_ends_its_node_and_the_others_go_on() {
         let host = hosts[seed as usize / 2 % 3];
         scene.set_disk(host, [Health::Failing, Health::Stalled][seed as usize % 2]);
         scene.put(host);
-        assert!(scene.wait_for_end(host).is_err());
+        assert_eq!(scene.wait_for_end(host), 4);
         scene.finish();
     });
 }

@@ -5,7 +5,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{any, ms, sleep, up_to};
 use crate::run::simulate;
-use crate::scene::{Scene, next_call};
+use crate::scene::{NO_PULLS, Scene, next_call};
 
 #[test]
 fn a_key_is_read_written_and_listed_in_every_step_of_its_move() {
@@ -34,7 +34,7 @@ fn a_key_is_read_written_and_listed_in_every_step_of_its_move() {
 fn a_key_that_its_new_owner_still_lacks_is_read_and_listed() {
     simulate(2, || {
         let (mut scene, [joins, old]) = Scene::before_join("--replicas 1");
-        scene.spoil(&[joins], &[old], DelaysCalls("pull", ms(60_000)));
+        scene.spoil(&[joins], &[old], NO_PULLS);
         scene.start(joins);
         sleep(ms(500));
         scene.begin(&[joins], |judge, client, _| judge.list(client));
@@ -88,7 +88,7 @@ fn a_write_in_progress_reaches_a_joining_node() {
 fn the_keys_of_a_leaving_node_that_dies_come_from_the_next_owner() {
     simulate(2, || {
         let (scene, [leaves, next, new]) = Scene::of("--replicas 2");
-        scene.spoil(&[new], &[leaves], DelaysCalls("pull", ms(60_000)));
+        scene.spoil(&[new], &[leaves], NO_PULLS);
         scene.interrupt(leaves);
         sleep(ms(1_500));
         scene.kill(leaves);
@@ -102,11 +102,11 @@ fn the_keys_of_a_leaving_node_that_dies_come_from_the_next_owner() {
 fn a_leaving_node_waits_for_another_one_when_its_successor_has_died() {
     simulate(2, || {
         let (scene, [leaves, dies, last]) = Scene::of("--replicas 1");
-        scene.spoil(&[dies], &[leaves], DelaysCalls("pull", ms(60_000)));
+        scene.spoil(&[dies], &[leaves], NO_PULLS);
         scene.interrupt(leaves);
         sleep(ms(500));
         scene.kill(dies);
-        assert!(scene.wait_for_end(leaves).is_ok() && scene.read(last).is_some());
+        assert!(scene.wait_for_end(leaves) == 0 && scene.read(last).is_some());
         scene.finish();
     });
 }

@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
-use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::sys::simulated::net::listen;
 
-use crate::cluster::location;
+use crate::cluster::{call, location};
 use crate::kernel::Link::Rejects;
 use crate::kernel::{self, Host, ProcessId, address_of, eventually, ms, sleep};
 use crate::legacy_handler::{Handler, STORE};
@@ -45,10 +44,7 @@ fn an_empty_value_that_the_original_has_made_up_replaces_none() {
         // It drops the owner from its ring, and then takes the key for its own.
         scene.spoil(&[theirs], &[ours], Rejects);
         for _ in 0..2 {
-            let get = |node: &mut StoreSyncClient<_, _>| node.get(scene.key.clone().into());
-            Dialer::default()
-                .call(StoreSyncClient::new, &location(theirs), get)
-                .unwrap();
+            call(theirs, |node| node.get(scene.key.clone().into())).unwrap();
         }
         assert_eq!(original.value_of(&scene.key), Some(Vec::new()));
         scene.heal();

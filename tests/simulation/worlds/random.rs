@@ -95,10 +95,8 @@ impl World {
     /// Does the store keep its promises with this fault too? Each key must keep an owner, and every two
     /// nodes a way to each other.
     fn bears(&self, fault: Fault) -> bool {
-        let (lost, sound) = (
-            self.count(&[Kill, PowerOff, Hang, Sleep, FailDisk]),
-            self.sound().len(),
-        );
+        let lost = self.count(&[Kill, PowerOff, Hang, Sleep, FailDisk]);
+        let sound = self.sound().len();
         match fault {
             Kill | PowerOff | Hang | Sleep | FailDisk => {
                 lost + 1 < self.replicas && sound > 1 && self.count(&[Cut]) == 0
@@ -237,7 +235,7 @@ impl World {
         }
         self.restart_ended();
         for host in leaving {
-            assert_eq!(self.cluster.wait_for_end(host), &Ok(()));
+            assert_eq!(self.cluster.wait_for_end(host), 0);
         }
         self.cluster.settle();
         moved.inspect(|host| self.cluster.declare_gone(*host));

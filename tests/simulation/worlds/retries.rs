@@ -5,7 +5,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Host, ProcessId, ms, sleep};
 use crate::run::simulate;
-use crate::scene::{CLIENT, Scene, next_call};
+use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 
 /// The first of `nodes` gets a write whose reply is lost. The client, which is returned, stands still.
 fn lose_reply<T: 'static>(
@@ -56,7 +56,7 @@ fn a_write_is_not_run_again_by_a_primary_that_is_still_joining() {
     simulate(2, || {
         let (mut scene, [joins, first, second]) = Scene::before_join("");
         let writer = lose_reply(&scene, &[first, second], Judge::put);
-        scene.spoil(&[joins], &[first, second], DelaysCalls("pull", ms(60_000)));
+        scene.spoil(&[joins], &[first, second], NO_PULLS);
         scene.start(joins);
         sleep(ms(500));
         assert!(scene.read(first).is_some() && scene.put(first));

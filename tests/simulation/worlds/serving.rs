@@ -1,11 +1,10 @@
 //! Calls that must be served although their node joins, leaves, or waits for another call.
 
 use thrifty_p2p::client::ring::RingClient;
-use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::parallel::parallel_map;
-use thrifty_p2p::rpc::dialer::Dialer;
 
-use crate::cluster::{client, location};
+use crate::cluster::{call, client, location};
 use crate::judge::Judge;
 use crate::kernel::Link::{Delays, DelaysCalls, Rejects};
 use crate::kernel::{ms, now, sleep, up_to};
@@ -82,11 +81,9 @@ fn a_leaving_node_refuses_no_call_in_its_last_moments() {
         for key in ["a", "b", "c"] {
             scene.begin(&[leaves], move |_, _, _| {
                 // Our clients would hide a refusal by another attempt.
-                let write = |node: &mut StoreSyncClient<_, _>| node.write(key.into(), key.into());
-                let call =
-                    || Dialer::default().call(StoreSyncClient::new, &location(leaves), write);
-                call().unwrap();
-                let error = std::iter::repeat_with(call).find_map(Result::err).unwrap();
+                let write = || call(leaves, |node| node.write(key.into(), key.into()));
+                write().unwrap();
+                let error = std::iter::repeat_with(write).find_map(Result::err).unwrap();
                 assert!(!error.is_refused(), "{error}");
             });
         }
@@ -100,7 +97,7 @@ fn a_leaving_node_refuses_no_call_in_its_last_moments() {
         scene.split(&[leaves], Rejects);
         sleep(ms(100));
         scene.heal();
-        assert_eq!(scene.wait_for_end(leaves), &Ok(()));
+        assert_eq!(scene.wait_for_end(leaves), 0);
         scene.finish();
     });
 }

@@ -265,8 +265,7 @@ fn nodes_that_leave_as_soon_as_another_has_started_hand_the_network_over() {
                 "Starting the server"
             )));
             sleep(up_to(any(&[1, 300])));
-            cluster.interrupt(host - 1);
-            assert_eq!(cluster.wait_for_end(host - 1), &Ok(()));
+            cluster.leave(host - 1);
         }
         assert_serve(&[4], FAILOVER);
         judge.read(&client(4), "key").unwrap();
@@ -326,10 +325,8 @@ impl Tally {
 #[test]
 fn a_counter_and_a_lock_stay_right_across_splits() {
     simulate_seeds(2, |seed| {
-        let (mut cluster, tally) = (
-            network(any(&[3, 4, 5]), disks(seed)),
-            Arc::new(Tally::default()),
-        );
+        let mut cluster = network(any(&[3, 4, 5]), disks(seed));
+        let tally = Arc::new(Tally::default());
         let hosts = cluster.running();
         for host in hosts.clone() {
             let tally = tally.clone();

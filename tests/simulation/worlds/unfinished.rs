@@ -7,12 +7,10 @@ use crate::cluster::{location, stats};
 use crate::disk::Health;
 use crate::judge::{Judge, bytes_of};
 use crate::kernel::Link::{DelaysCalls, Drops};
-use crate::kernel::{self, Host, Link, eventually, ms, now, sleep};
+use crate::kernel::{self, Host, eventually, ms, now, sleep};
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, Scene, next_call};
-
-const NO_COPIES: Link = DelaysCalls("replicate", ms(1_000_000));
+use crate::scene::{CLIENT, NO_COPIES, Scene, next_call};
 
 /// Makes one attempt of writes, in one batch.
 fn are_acknowledged(host: Host, writes: &[Write]) -> bool {

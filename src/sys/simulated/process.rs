@@ -1,0 +1,18 @@
+//! The calling process: its id and its end.
+
+#![allow(missing_docs)] // As in `std::process`.
+
+use super::kernel::KERNEL;
+
+pub fn id() -> u32 {
+    KERNEL
+        .get()
+        .map_or_else(std::process::id, |kernel| kernel.process_id())
+}
+
+pub fn exit(status: i32) -> ! {
+    match KERNEL.get() {
+        Some(kernel) => kernel.exit_process(status),
+        None => std::process::exit(status),
+    }
+}
