@@ -7,11 +7,11 @@
 //! | `cluster` | hosts that run `storeserver`, and their faults |
 //! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
-//! | `scene` | single calls of one key, for a chosen order of events |
+//! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
 //! | `worlds` | the tests |
 //!
-//! The guide's page on testing tells how to repeat a run.
+//! The guide's page on the simulator tells how to repeat a run.
 
 #![cfg(target_os = "linux")]
 
@@ -19,6 +19,7 @@
 #[path = "../common/long.rs"]
 mod long;
 
+mod attempts;
 mod cluster;
 mod disk;
 mod judge;

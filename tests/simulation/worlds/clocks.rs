@@ -165,3 +165,18 @@ fn a_machine_that_slept_has_no_old_value_and_no_loss_is_counted() {
         assert_eq!(losses(), 0);
     });
 }
+
+#[test]
+fn a_node_leaves_and_returns_after_all_clocks_have_stepped() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(3, "--replicas 1");
+        for error in [-ERRORS[1].0, ERRORS[2].0] {
+            write(1, &error.to_be_bytes());
+            (1..=3).for_each(|host| cluster.set_clock(host, error));
+            cluster.leave(2);
+            cluster.start(2);
+            cluster.settle();
+            check(2, &error.to_be_bytes());
+        }
+    });
+}

@@ -1,9 +1,14 @@
 //! Nodes return with their data directories.
 
+use std::fs;
+
+use md5::{Digest, Md5};
+use serde_json::{Map, Value};
+
 use crate::cluster::client;
 use crate::disk::Health;
 use crate::judge::Judge;
-use crate::kernel::{ms, sleep};
+use crate::kernel::{eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
 
@@ -100,6 +105,73 @@ fn a_disk_that_fails_or_stalls_ends_its_node_and_the_others_go_on() {
         scene.set_disk(host, [Health::Failing, Health::Stalled][seed as usize % 2]);
         scene.put(host);
         assert_eq!(scene.wait_for_end(host), 4);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_pause_of_the_process_is_no_fault_of_its_disk() {
+    simulate(1, || {
+        let (scene, [host]) = Scene::of("--data");
+        scene.set_disk(host, Health::Stalled);
+        scene.begin(&[host], Judge::put);
+        sleep(ms(500));
+        scene.stop(host);
+        sleep(ms(60_000));
+        scene.resume(host);
+        sleep(ms(2_000));
+        assert_eq!(scene.end(host), None);
+        scene.set_disk(host, Health::Good);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_returns_with_one_owner_when_the_other_has_come_back_empty() {
+    simulate(1, || {
+        let (mut scene, [empty, returns, _]) = Scene::of("--data --replicas 2");
+        sleep(ms(3_000));
+        scene.kill(empty);
+        scene.kill(returns);
+        scene.replace_disk(empty);
+        for host in [empty, returns] {
+            scene.settle();
+            scene.start(host);
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_directory_that_a_restore_has_awaited_for_an_hour_brings_its_keys() {
+    simulate(1, || {
+        let (mut scene, [late, early]) = Scene::before_join("--data --replicas 1");
+        scene.start(late);
+        scene.settle();
+        scene.cut_power(late);
+        scene.cut_power(early);
+        scene.start(early);
+        sleep(ms(1_000));
+        // An hour that costs no steps.
+        scene.suspend(early, ms(3_600_000));
+        scene.start(late);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_directory_opens_whose_state_was_written_in_another_order() {
+    simulate(1, || {
+        let (mut scene, [host]) = Scene::of("--data");
+        scene.kill(host);
+        let path = format!("{host}/node.json");
+        let state: Map<String, Value> = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        let fields = state.iter().rev().filter(|(name, _)| *name != "checksum");
+        let fields = Vec::from_iter(fields.map(|(name, it)| format!("{name:?}:{it}"))).join(",");
+        let sum = u128::from_be_bytes(Md5::digest(format!("{{{fields}}}")).into());
+        fs::write(path, format!(r#"{{{fields},"checksum":"{sum:032x}"}}"#)).unwrap();
+        scene.start(host);
+        assert!(eventually(ms(5_000), || scene.read(host).is_some()));
         scene.finish();
     });
 }

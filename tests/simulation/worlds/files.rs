@@ -9,6 +9,7 @@ use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::CLIENT;
+use crate::story::has_logged;
 
 /// Sorted lines in which all keys have this value.
 fn lines(value: &str) -> String {
@@ -85,5 +86,20 @@ fn a_value_of_a_dump_that_has_expired_since_does_not_delete_a_newer_one() {
         sleep(ms(3_000));
         load(&ring, &old);
         assert_eq!(dump(&ring), "key\tnew\n");
+    });
+}
+
+#[test]
+fn a_load_names_a_line_that_was_cut_off_or_refused() {
+    simulate(1, || {
+        Cluster::of(1, "--max-value 5");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        load(&ring, "10\tval");
+        assert!(has_logged(kernel::host(), "of the key 10, has no newline"));
+        let input = lines("value") + "70\ttoo long\n";
+        let stopped = load::load(&ring, input.as_bytes(), &Progress::of(None));
+        assert_eq!(stopped.unwrap_err().line, 61);
+        load(&ring, "10\told\texpires=18");
+        assert_eq!(dump(&ring), lines("value"));
     });
 }

@@ -1,10 +1,14 @@
 //! The worlds. Each test is one, and runs under several seeds.
 
 mod clocks;
+mod conditions;
+mod connections;
 mod copies;
 mod disks;
+mod exits;
 mod files;
 mod full_disks;
+mod limits;
 mod moves;
 mod original;
 mod random;

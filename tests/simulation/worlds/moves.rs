@@ -4,7 +4,7 @@ use crate::cluster::client;
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{any, ms, sleep, up_to};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
 
 #[test]
@@ -46,8 +46,9 @@ fn a_key_that_its_new_owner_still_lacks_is_read_and_listed() {
 
 #[test]
 fn two_primaries_of_a_key_do_not_both_delete_its_value() {
-    simulate(4, || {
+    simulate_seeds(6, |seed| {
         let (mut scene, [joins, old, other]) = Scene::before_join("");
+        let is_leave = seed % 3 == 0;
         let (found, told) = std::sync::mpsc::channel();
         scene.spoil(&[old], &[other, joins], DelaysCalls("replicate", ms(900)));
         for host in [old, other] {
@@ -57,7 +58,10 @@ fn two_primaries_of_a_key_do_not_both_delete_its_value() {
             });
             if host == old {
                 next_call("replicate");
-                scene.start(joins);
+                match is_leave {
+                    true => scene.interrupt(old),
+                    false => scene.start(joins),
+                }
                 sleep(ms(400));
             }
         }
@@ -171,5 +175,30 @@ fn what_is_written_far_from_its_owner_in_a_split_comes_to_it_afterwards() {
         scene.settle();
         scene.kill(any(&[owner, second]));
         scene.finish();
+    });
+}
+
+#[test]
+fn a_joining_node_or_its_source_dies_while_keys_are_copied() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, hosts @ [joins, source, other]) = Scene::before_join("--replicas 2");
+        scene.spoil(&[joins], &[source], NO_PULLS);
+        scene.start(joins);
+        sleep(ms(500));
+        scene.kill(hosts[seed as usize % 2]);
+        assert!(scene.read(other).is_some());
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_joins_while_one_host_is_dead_knows_that_a_key_is_missing() {
+    simulate(1, || {
+        let (mut scene, [dies, _, _]) = Scene::of("");
+        scene.cut_power(dies);
+        scene.settle();
+        scene.start(4);
+        scene.settle();
+        (0..8).for_each(|key| assert_eq!(client(4).get(&[key]).unwrap(), None));
     });
 }

@@ -1,10 +1,11 @@
 //! An attempt of a write comes late, or again, when much has happened since the first one.
 
-use crate::cluster::client;
+use crate::attempts::{attempt, write};
+use crate::cluster::{Cluster, client};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Host, ProcessId, ms, sleep};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 
 /// The first of `nodes` gets a write whose reply is lost. The client, which is returned, stands still.
@@ -22,6 +23,17 @@ fn lose_reply<T: 'static>(
     scene.heal();
     scene.write_neighbor(nodes[0]);
     writer
+}
+
+/// The same of a write that must be acknowledged in the end. By the seed it has a condition.
+fn lose_acknowledgement(scene: &Scene, nodes: &[Host], seed: u64) -> ProcessId {
+    if seed.is_multiple_of(2) {
+        return lose_reply(scene, nodes, |judge, at, key| judge.put(at, key).unwrap());
+    }
+    scene.delete(nodes[0]);
+    lose_reply(scene, nodes, |judge, at, key| {
+        judge.swap(at, key, None).unwrap()
+    })
 }
 
 /// The value of that write is read and replaced. Then its client repeats it.
@@ -68,9 +80,9 @@ fn a_write_is_not_run_again_by_a_primary_that_is_still_joining() {
 
 #[test]
 fn a_write_is_not_run_again_after_a_rolling_restart() {
-    simulate(2, || {
+    simulate_seeds(2, |seed| {
         let (mut scene, hosts) = Scene::of::<3>("");
-        let writer = lose_reply(&scene, &hosts, Judge::put);
+        let writer = lose_acknowledgement(&scene, &hosts, seed);
         for host in hosts {
             scene.leave(host);
             scene.start(host);
@@ -89,6 +101,29 @@ fn a_write_is_not_run_again_after_a_power_cut() {
         assert!(scene.read(1).is_some() && scene.put(1));
         scene.black_out();
         repeat(scene, writer);
+    });
+}
+
+#[test]
+fn the_last_write_before_a_power_cut_is_acknowledged_afterwards() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, hosts) = Scene::of::<3>("--data");
+        let writer = lose_acknowledgement(&scene, &hosts, seed);
+        scene.black_out();
+        repeat(scene, writer);
+    });
+}
+
+#[test]
+fn of_two_attempts_in_one_batch_one_runs() {
+    simulate(1, || {
+        for host in Cluster::of(2, "").running() {
+            let twice = write(host.into(), "key", Some(b"twice"), None);
+            let between = write(-i64::from(host), "key", Some(b"between"), None);
+            let [first, _, second] = attempt(host, [twice.clone(), between, twice]);
+            assert_eq!(first, second);
+            assert_eq!(client(host).get(b"key").unwrap().unwrap(), b"between");
+        }
     });
 }
 

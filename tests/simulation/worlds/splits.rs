@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::{Judge, bytes_of, value_of};
 use crate::kernel::{self, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
+use crate::scene::Scene;
 use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
 
@@ -152,6 +153,21 @@ fn the_larger_side_serves_within_five_seconds() {
         sleep(ms(4_000));
         assert_waits(1, nodes);
         heal_and_finish(&cluster, workload);
+    });
+}
+
+#[test]
+fn neither_of_two_halves_serves_even_after_a_restart() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, hosts) = Scene::of::<4>("--on-split stop --data");
+        scene.split(&[1, 2], [Link::Drops, Link::Rejects][seed as usize % 2]);
+        sleep(ms(6_000));
+        (1..=2).for_each(|host| scene.kill(host));
+        (1..=2).for_each(|host| scene.start_with(host, ""));
+        sleep(ms(4_000));
+        let serves = |host: &Host| scene.read(*host).is_some() || scene.put(*host);
+        assert_eq!(parallel_map(&hosts, 4, serves), [false; 4]);
+        scene.finish();
     });
 }
 

@@ -1,12 +1,12 @@
 //! Writes that only some disks have when their nodes end.
 
-use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient, Write, WriteId, WriteResult};
-use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::diststore::{TStoreSyncClient, Write, WriteResult};
 
-use crate::cluster::{location, stats};
+use crate::attempts::write;
+use crate::cluster::{call, stats};
 use crate::disk::Health;
 use crate::judge::{Judge, bytes_of};
-use crate::kernel::Link::{DelaysCalls, Drops};
+use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Host, eventually, ms, now, sleep};
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
@@ -14,8 +14,7 @@ use crate::scene::{CLIENT, NO_COPIES, Scene, next_call};
 
 /// Makes one attempt of writes, in one batch.
 fn are_acknowledged(host: Host, writes: &[Write]) -> bool {
-    let write = |node: &mut StoreSyncClient<_, _>| node.write_many(writes.to_vec());
-    let results = Dialer::default().call(StoreSyncClient::new, &location(host), write);
+    let results = call(host, |node| node.write_many(writes.to_vec()));
     log::info!("has written at .{host}: {results:?}");
     let is_made = |result: &WriteResult| result.refused.is_none() && result.version > Some(0);
     results.is_ok_and(|results| results.iter().all(is_made))
@@ -70,16 +69,7 @@ fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
         scene.set_disk(full, Health::Full);
         sleep(ms(2_000));
         let (began, values) = (now(), [(); 2].map(|()| scene.judge.new_value()));
-        let writes = values.map(|value| Write {
-            key: Some(scene.key.clone().into()),
-            value: Some(bytes_of(value)),
-            id: Some(WriteId::new(7, value as i64, None)),
-            is_retry: None,
-            deadline: None,
-            started: None,
-            if_version: None,
-            ttl: None,
-        });
+        let writes = values.map(|it| write(it as i64, &scene.key, Some(&bytes_of(it)), None));
         let retry = Write {
             is_retry: Some(true),
             ..writes[0].clone()
@@ -103,26 +93,6 @@ fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
         }
         scene.set_disk(full, Health::Good);
         sleep(ms(2_000));
-        scene.finish();
-    });
-}
-
-#[test]
-fn a_conditional_write_that_is_repeated_after_a_power_cut_is_not_told_that_it_was_not_made() {
-    simulate(2, || {
-        let (mut scene, hosts @ [primary, other]) = Scene::of("--data");
-        scene.delete(primary);
-        let writer = scene.begin(&hosts, |judge, client, key| judge.swap(client, key, None));
-        next_call("write_many");
-        scene.spoil(&[primary], &[CLIENT], Drops);
-        sleep(ms(300));
-        kernel::stop(writer);
-        kernel::reset_connections(writer);
-        assert!(scene.read(other).flatten().is_some());
-        scene.black_out();
-        scene.heal();
-        assert!(scene.put(other));
-        kernel::resume(writer);
         scene.finish();
     });
 }

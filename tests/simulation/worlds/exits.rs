@@ -1,0 +1,113 @@
+//! How a node ends, and what it says: at a first and a second signal, as the last one, or when it cannot join.
+
+use crate::cluster::{Cluster, location};
+use crate::disk::Health;
+use crate::kernel::{Host, ms, sleep};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{NO_PULLS, Scene};
+use crate::story::has_logged;
+
+fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
+    assert_eq!(cluster.wait_for_end(host), status);
+    assert!(has_logged(host, words), ".{host} does not say: {words}");
+}
+
+/// The first host has the only copies of two keys. It leaves, and the second one does not get them.
+fn stalled_handoff() -> (Scene, [Host; 2]) {
+    let (scene, hosts @ [leaves, next]) = Scene::of("--replicas 1");
+    scene.spoil(&[next], &[leaves], NO_PULLS);
+    scene.interrupt(leaves);
+    sleep(ms(400));
+    (scene, hosts)
+}
+
+#[test]
+fn a_signal_ends_a_node_that_reads_its_directory_or_waits_for_a_peer() {
+    simulate(1, || {
+        let (mut scene, [reads]) = Scene::of("--data");
+        scene.kill(reads);
+        scene.set_disk(reads, Health::Stalled);
+        scene.start(reads);
+        scene.start(2);
+        scene.start_with(3, "-h nameless");
+        sleep(ms(1_000));
+        for host in 1..=3 {
+            scene.interrupt(host);
+            sleep(ms(100));
+            assert!(scene.end(host) == Some(0) && has_logged(host, "ended before it had joined"));
+        }
+        scene.set_disk(reads, Health::Good);
+        scene.start(reads);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_second_signal_ends_a_node_at_once_unless_it_comes_with_the_first() {
+    simulate(1, || {
+        let (scene, [leaves, _]) = stalled_handoff();
+        for status in [None, Some(130)] {
+            scene.interrupt(leaves);
+            sleep(ms(200));
+            assert_eq!(scene.end(leaves), status);
+        }
+        assert!(has_logged(leaves, "no other node holds the 2 keys here"));
+    });
+}
+
+#[test]
+fn the_last_node_says_how_many_keys_end_with_it() {
+    simulate(1, || {
+        let (scene, [first, last]) = Scene::of("");
+        scene.leave(first);
+        scene.interrupt(last);
+        assert_ends(&scene, last, 0, "lost with it: 2 keys");
+    });
+}
+
+#[test]
+fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
+    simulate(1, || {
+        let (mut scene, [leaves, dies]) = stalled_handoff();
+        scene.kill(dies);
+        sleep(ms(1_500));
+        scene.start(3);
+        assert_ends(&scene, 3, 3, "is leaving its network");
+        assert_ends(&scene, leaves, 0, "lost with it: 2 keys");
+    });
+}
+
+#[test]
+fn all_owners_of_a_key_leave_at_once_and_wait_for_a_slow_handoff() {
+    simulate_seeds(2, |seed| {
+        let (choice, stall) = [("continue", 2_000), ("stop", 7_000)][seed as usize % 2];
+        let (scene, hosts) = Scene::of::<4>(&format!("--replicas 2 --on-split {choice}"));
+        let (leave, stay) = hosts.split_at(2);
+        scene.spoil(stay, leave, NO_PULLS);
+        leave.iter().for_each(|host| scene.interrupt(*host));
+        sleep(ms(stall));
+        assert!(scene.read(stay[0]).is_some());
+        scene.heal();
+        for host in leave {
+            assert_ends(&scene, *host, 0, "handoff complete");
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("");
+        cluster.start_with(1, "--bootstrap --replicas 2 --on-split stop");
+        cluster.settle();
+        for (option, words) in [
+            ("--replicas 3", "keeps 2 copies of each key, not 3"),
+            ("--on-split continue", "has --on-split stop: start with"),
+        ] {
+            cluster.start_with(2, &format!("-h {} {option}", location(1)));
+            assert_ends(&cluster, 2, 2, words);
+        }
+        cluster.settle();
+    });
+}

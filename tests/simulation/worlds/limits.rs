@@ -1,0 +1,58 @@
+//! Writes beyond a limit are refused with a reason, and cost no value.
+
+use std::fmt::Debug;
+
+use thrifty_p2p::error::Error;
+
+use crate::attempts::{attempt, write};
+use crate::cluster::{Cluster, client, location, stats};
+use crate::run::simulate;
+
+const FULL: &str = "the memory for keys and values is full";
+
+fn assert_refused(result: Result<impl Debug, Error>, words: &str) {
+    let reason = result.unwrap_err().to_string();
+    assert!(reason.contains(words), "{reason}");
+}
+
+#[test]
+fn a_full_node_refuses_what_needs_room_even_the_deletion_of_a_missing_key() {
+    simulate(1, || {
+        Cluster::of(1, "--max-value 1000 --max-memory 20000");
+        let client = client(1);
+        assert_refused(client.put(b"0", &[0; 1001]), "1001 bytes; at most 1000");
+        assert_refused(client.put(&[0; 65_532], b""), "65532 bytes; at most 65531");
+        client.put(b"old", &[1; 1000]).unwrap();
+        let pair = |key: usize| write(key as i64, &key.to_string(), Some(&[1; 800]), None);
+        let told = attempt::<30>(1, std::array::from_fn(pair));
+        for (key, result) in told.iter().enumerate() {
+            let value = client.get(key.to_string().as_bytes()).unwrap();
+            assert_eq!(value, result.refused.is_none().then(|| vec![1; 800]));
+            assert!(result.refused.iter().all(|reason| reason.contains(FULL)));
+        }
+        assert!((15..25).contains(&stats(1).unwrap().keys.unwrap()));
+        assert_refused(client.delete(&[0; 2000]), FULL);
+        client.put(b"old", &[2; 1000]).unwrap();
+        assert!(client.delete(b"old").unwrap());
+        // There is room now, but not for a late attempt of a write that was refused.
+        let late = told.iter().position(|it| it.refused.is_some()).unwrap();
+        assert!(attempt(1, [pair(late)])[0].refused.is_some());
+        assert_eq!(client.get(late.to_string().as_bytes()).unwrap(), None);
+        assert_eq!(attempt(1, [pair(30)])[0].refused, None);
+    });
+}
+
+#[test]
+fn a_value_without_room_at_one_owner_is_refused_and_the_old_value_stays() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(1, "");
+        cluster.start_with(2, &format!("-h {} --max-memory 5000", location(1)));
+        cluster.settle();
+        for key in 0..16 {
+            let client = client(1 + key % 2);
+            client.put(&[key], b"old").unwrap();
+            assert_refused(client.put(&[key], &[1; 5000]), FULL);
+            assert_eq!(client.get(&[key]).unwrap().unwrap(), b"old");
+        }
+    });
+}
