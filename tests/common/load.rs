@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::checker::{AnyNode, Report, Workload};
 use super::stores::Stores;
-use super::{NodeProcess, SOON, eventually};
+use super::{SOON, eventually};
 
 /// The longest stall of a read after a node is killed.
 pub const READ_STALL: Duration = Duration::from_millis(250);
@@ -129,16 +129,6 @@ pub fn check_large_values(stores: &Stores) {
             );
         }
     }
-}
-
-/// Starts one more node, and waits until it is copying its keys.
-pub fn start_copying_joiner(stores: &Stores) -> NodeProcess {
-    let mut joiner = stores.spawn_joiner();
-    joiner.wait_until_it_serves();
-    eventually("the joiner is copying", SOON, || {
-        super::stores::is_copying(&joiner.location)
-    });
-    joiner
 }
 
 /// Pseudo-random bytes. Equal seeds give equal bytes.

@@ -3,9 +3,7 @@
 use std::time::{Duration, Instant};
 
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{
-    NodeStats, Phase, StoreSyncClient, TStoreSyncClient, Write, WriteResult,
-};
+use thrifty_p2p::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient, Write, WriteResult};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::{Dialer, call};
@@ -169,14 +167,6 @@ pub fn settle<'a>(nodes: impl IntoIterator<Item = &'a NodeProcess>) -> Duration 
 /// What the node at `location` reports. None if it does not reply.
 pub fn stats(location: &Location) -> Option<NodeStats> {
     call(StoreSyncClient::new, location, |peer| peer.stats(true)).ok()
-}
-
-/// Has the node at `location` received some of its keys, but not all?
-pub fn is_copying(location: &Location) -> bool {
-    stats(location).is_some_and(|stats| {
-        let has_received = stats.keys_received.is_some_and(|keys| keys > 0);
-        stats.phase == Some(Phase::DRAINED) && has_received
-    })
 }
 
 /// Writes these pairs in one call to the node at `location`, which forwards each to its primary. A

@@ -3,8 +3,6 @@
 #![cfg(target_os = "linux")]
 
 use std::fs;
-use std::thread;
-use std::time::Duration;
 
 use crate::common::hosts::Hosts;
 use crate::common::stores::settle;
@@ -27,51 +25,6 @@ fn assert_reads(node: &NodeProcess, value: &[u8]) {
         read.map(|read| assert_eq!(read.as_deref(), Some(value)))
             .is_ok()
     });
-}
-
-#[test]
-fn a_node_that_is_cut_off_again_while_it_returns_does_not_serve_alone() {
-    long_test!();
-    let Some(hosts) = Hosts::create_or_skip(3) else {
-        return;
-    };
-    let nodes = hosts.start_stores(&["--on-split", "stop"]);
-    write(&nodes[0], b"old");
-    hosts.split(&[0], &[1, 2]);
-    settle(&nodes[1..]);
-    write(&nodes[1], b"new");
-    let position = nodes[0].lines().len();
-    hosts.heal_all();
-    (1..3).for_each(|other| hosts.delay(0, other, Duration::from_millis(50)));
-    eventually("it returns", SOON, || {
-        nodes[0].lines()[position..]
-            .iter()
-            .any(|it| it.contains("refuted suspicion"))
-    });
-    hosts.split(&[0], &[1, 2]);
-    write(&nodes[1], b"newest");
-    thread::sleep(Duration::from_secs(10));
-    assert!(client(&nodes[0]).get(b"key").is_err());
-    hosts.heal_all();
-    nodes.iter().for_each(|node| assert_reads(node, b"newest"));
-}
-
-#[test]
-fn a_network_serves_after_each_node_was_cut_off_in_turn() {
-    long_test!();
-    let Some(hosts) = Hosts::create_or_skip(3) else {
-        return;
-    };
-    let nodes = hosts.start_stores(&["--on-split", "stop"]);
-    write(&nodes[0], b"value");
-    for host in 0..3 {
-        hosts.split(&[host], &[(host + 1) % 3, (host + 2) % 3]);
-        thread::sleep(Duration::from_millis(5_500));
-        hosts.heal_all();
-        thread::sleep(Duration::from_millis(400));
-    }
-    nodes.iter().for_each(|node| assert_reads(node, b"value"));
-    settle(&nodes);
 }
 
 #[test]

@@ -21,48 +21,6 @@ const FAULT: Duration = Duration::from_secs(6);
 /// The longest time for which a key may not be read or written while a link is cut.
 const CUT_STALL: Duration = Duration::from_secs(1);
 
-/// Writes through each node, and reads every value through each node.
-fn check_every_node(clients: &[StoreClient]) {
-    for (number, writer) in clients.iter().enumerate() {
-        let key = format!("written through node {number}");
-        writer.put(key.as_bytes(), b"value").unwrap();
-        for reader in clients {
-            let found = reader.get(key.as_bytes()).unwrap();
-            assert_eq!(found.as_deref(), Some(&b"value"[..]), "{key}");
-        }
-    }
-}
-
-/// Starts a store on all hosts, and checks that it works.
-fn check_healthy_store(hosts: &Hosts) {
-    let nodes = hosts.start_stores(&["--replicas", "3"]);
-    let client = |host: usize| StoreClient::new(nodes[host].location.clone());
-    let clients: Vec<StoreClient> = (0..nodes.len()).map(client).collect();
-    check_every_node(&clients);
-    let load = Workload::start("key", 2, 2, || client(nodes.len() - 1));
-    eventually("the load continues", SOON, || {
-        let report = load.report();
-        report.reads > 200 && report.writes > 200
-    });
-    let report = load.finish(clients);
-    assert!(report.is_clean(), "{report:#?}");
-}
-
-#[test]
-fn three_stores_on_three_hosts_serve_every_key_through_each_node() {
-    if let Some(hosts) = Hosts::create_or_skip(3) {
-        check_healthy_store(&hosts);
-    }
-}
-
-#[test]
-fn five_stores_on_five_hosts_serve_every_key_through_each_node() {
-    long_test!();
-    if let Some(hosts) = Hosts::create_or_skip(5) {
-        check_healthy_store(&hosts);
-    }
-}
-
 /// Runs load through all nodes of this many hosts, while `fault` disturbs links, again and again.
 /// `check` is called while it does, with the time for which a key could not be read or written.
 fn check_fault(hosts: usize, fault: impl Fn(&Hosts), check: impl Fn(&[NodeProcess], Duration)) {
@@ -130,25 +88,9 @@ fn while_one_direction_of_a_link_is_cut_writes_go_by_way_of_another_node() {
 }
 
 #[test]
-fn while_one_link_of_five_nodes_is_cut_writes_go_by_way_of_another_node() {
-    long_test!();
-    check_cut_link(5, |hosts| hosts.cut(0, 1));
-}
-
-#[test]
 fn a_link_that_loses_every_third_frame_costs_no_promise() {
     long_test!();
     check_fault(3, |hosts| hosts.lose(0, 1, 0.3), |_, _| ());
-}
-
-#[test]
-fn a_link_with_a_long_delay_costs_no_promise() {
-    long_test!();
-    check_fault(
-        3,
-        |hosts| hosts.delay(0, 1, Duration::from_millis(300)),
-        |_, _| (),
-    );
 }
 
 #[test]

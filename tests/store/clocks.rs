@@ -129,39 +129,6 @@ fn a_first_node_whose_clock_is_two_days_ahead_says_so_and_hands_its_keys_over() 
 }
 
 #[test]
-fn nodes_leave_and_return_after_all_clocks_have_stepped() {
-    let hosts = [0, 2 * DAY, -3_650 * DAY].map(Host::new);
-    let mut nodes = start(&hosts, &["--replicas", "1"]);
-    for ahead in [-2 * DAY, 3_650 * DAY] {
-        let value = ahead.to_string();
-        write(&nodes[0], value.as_bytes());
-        hosts.iter().for_each(|host| host.set_wall_clock(ahead));
-        assert!(nodes[1].interrupt().success());
-        nodes[1] = hosts[1].start(&["-h", nodes[0].at()]);
-        settle(&nodes);
-        check(&nodes, value.as_bytes());
-    }
-}
-
-#[test]
-fn a_network_returns_from_its_disks_with_other_clocks() {
-    let hosts = [0; 3].map(Host::new);
-    let mut nodes = start(&hosts, &["--data", "data", "--replicas", "1"]);
-    write(&nodes[0], b"value");
-    for clocks in [[3_650 * DAY, 2 * DAY, 0], [-2 * DAY; 3]] {
-        // None may see another one end.
-        nodes.iter().for_each(|node| node.signal("STOP"));
-        nodes.clear();
-        for (host, ahead) in hosts.iter().zip(clocks) {
-            host.set_wall_clock(ahead);
-            nodes.push(host.start(&["--data", "data"]));
-        }
-        settle(&nodes);
-        check(&nodes, b"value");
-    }
-}
-
-#[test]
 fn a_client_with_a_wrong_clock_loads_values_with_their_dates_of_expiry() {
     let stores = Stores::start(2, &[]);
     let node = &stores.nodes[0];

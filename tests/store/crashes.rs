@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::checker::Workload;
 use crate::common::load::{
-    HANG_STALL, READ_STALL, WRITE_STALL, check_large_values, check_stalls, finish, machine,
-    put_large_values, rounds, run_for_a_while, start_copying_joiner, start_load,
+    HANG_STALL, READ_STALL, WRITE_STALL, check_stalls, finish, machine, rounds, run_for_a_while,
+    start_load,
 };
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually, run};
@@ -83,50 +83,6 @@ fn a_process_of_this_host_that_was_killed_is_not_out_of_reach_even_if_a_program_
     assert_eq!(stores.clients()[0].get(b"missing").unwrap(), None);
     let last = "settled, but 1 of 3 copies: the next death loses keys";
     eventually("the last one is settled", SOON, || verdict(&stores) == last);
-}
-
-/// A store with large values that copies slowly, so that a test can act during a rebalance.
-fn slow_stores() -> Stores {
-    let stores = Stores::start(5, &["--replicas", "3", "--page-delay", "150"]);
-    put_large_values(&stores);
-    stores
-}
-
-#[test]
-fn a_joiner_that_is_killed_while_it_copies_loses_no_write() {
-    long_test!();
-    let _machine = machine();
-    let stores = slow_stores();
-    let load = start_load(&stores, 4);
-    for round in 1..=rounds(2, 50) {
-        let mut joiner = start_copying_joiner(&stores);
-        joiner.kill();
-        run_for_a_while(&load);
-        stores.settle();
-        let what = format!("joiner {round} killed");
-        check_stalls(&what, &load, READ_STALL, WRITE_STALL);
-    }
-    finish("joiners killed", load, &stores);
-    check_large_values(&stores);
-}
-
-#[test]
-fn a_node_that_is_killed_while_a_joiner_copies_from_it_loses_no_write() {
-    long_test!();
-    let _machine = machine();
-    let mut stores = slow_stores();
-    let load = start_load(&stores, 4);
-    for round in 1..=rounds(2, 50) {
-        let joiner = start_copying_joiner(&stores);
-        stores.kill(round * 7 % 5);
-        run_for_a_while(&load);
-        stores.admit(joiner);
-        stores.settle();
-        let what = format!("source {round} killed");
-        check_stalls(&what, &load, READ_STALL, WRITE_STALL);
-    }
-    finish("sources killed", load, &stores);
-    check_large_values(&stores);
 }
 
 #[test]

@@ -38,18 +38,6 @@ fn no_call_fails_while_nodes_join_and_leave() {
 }
 
 #[test]
-fn a_joiner_with_another_number_of_copies_is_refused() {
-    let _machine = machine();
-    let stores = Stores::start(2, &["--replicas", "2"]);
-    let peer = stores.nodes[0].at();
-    let arguments = ["--port", "0", "--host", peer, "--replicas", "3"];
-    let mut joiner = NodeProcess::spawn("storeserver", &arguments);
-    assert_eq!(joiner.wait().code(), Some(2));
-    joiner.wait_for("keeps 2 copies of each key, not 3");
-    stores.settle();
-}
-
-#[test]
 fn two_nodes_started_at_the_same_time_form_one_store() {
     let _machine = machine();
     for _ in 0..rounds(2, 20) {

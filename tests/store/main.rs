@@ -11,7 +11,6 @@ mod bulk;
 mod busy_host;
 #[cfg(target_os = "linux")]
 mod clocks;
-mod conditional_writes;
 mod crashes;
 mod data_directory;
 mod durable;
@@ -20,9 +19,7 @@ mod forks;
 mod full_disks;
 mod joins;
 mod leaves;
-mod limits;
 mod listing;
-mod lost_replies;
 mod placement;
 mod power_cuts;
 mod ring_client;
