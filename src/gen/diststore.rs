@@ -134,10 +134,10 @@ impl TSerializable for Refused {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Refused");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.reason {
-      o_prot.write_field_begin(&TFieldIdentifier::new("reason", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -231,20 +231,20 @@ impl TSerializable for ReadResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ReadResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new("expires_at", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -335,25 +335,25 @@ impl TSerializable for KeyValue {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("KeyValue");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.key {
-      o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new("expires_at", TType::I64, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -437,20 +437,20 @@ impl TSerializable for WriteId {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("WriteId");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.origin {
-      o_prot.write_field_begin(&TFieldIdentifier::new("origin", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.number {
-      o_prot.write_field_begin(&TFieldIdentifier::new("number", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.age {
-      o_prot.write_field_begin(&TFieldIdentifier::new("age", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -582,45 +582,45 @@ impl TSerializable for Write {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Write");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.key {
-      o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("id", TType::Struct, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_retry {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_retry", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.deadline {
-      o_prot.write_field_begin(&TFieldIdentifier::new("deadline", TType::I64, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.started {
-      o_prot.write_field_begin(&TFieldIdentifier::new("started", TType::I64, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 6))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.if_version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("if_version", TType::I64, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.ttl {
-      o_prot.write_field_begin(&TFieldIdentifier::new("ttl", TType::I64, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -720,25 +720,25 @@ impl TSerializable for WriteResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("WriteResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.existed {
-      o_prot.write_field_begin(&TFieldIdentifier::new("existed", TType::Bool, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 2))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::String, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.differs {
-      o_prot.write_field_begin(&TFieldIdentifier::new("differs", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -819,10 +819,10 @@ impl TSerializable for PrimaryReply {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("PrimaryReply");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.results {
-      o_prot.write_field_begin(&TFieldIdentifier::new("results", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -831,7 +831,7 @@ impl TSerializable for PrimaryReply {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.clock {
-      o_prot.write_field_begin(&TFieldIdentifier::new("clock", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -975,55 +975,55 @@ impl TSerializable for Copy {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Copy");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.key {
-      o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.sequence {
-      o_prot.write_field_begin(&TFieldIdentifier::new("sequence", TType::I64, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("id", TType::Struct, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.existed {
-      o_prot.write_field_begin(&TFieldIdentifier::new("existed", TType::Bool, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_undo {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_undo", TType::Bool, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.must_keep {
-      o_prot.write_field_begin(&TFieldIdentifier::new("must_keep", TType::Bool, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.differs {
-      o_prot.write_field_begin(&TFieldIdentifier::new("differs", TType::Bool, 9))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 9))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new("expires_at", TType::I64, 10))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 10))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1122,25 +1122,25 @@ impl TSerializable for Rejection {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Rejection");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.index {
-      o_prot.write_field_begin(&TFieldIdentifier::new("index", TType::I32, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.reason {
-      o_prot.write_field_begin(&TFieldIdentifier::new("reason", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.newer {
-      o_prot.write_field_begin(&TFieldIdentifier::new("newer", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.finished {
-      o_prot.write_field_begin(&TFieldIdentifier::new("finished", TType::Struct, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -1229,15 +1229,15 @@ impl TSerializable for ReplicateResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ReplicateResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.rejections {
-      o_prot.write_field_begin(&TFieldIdentifier::new("rejections", TType::List, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -1246,7 +1246,7 @@ impl TSerializable for ReplicateResult {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_fenced {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_fenced", TType::Bool, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1329,20 +1329,20 @@ impl TSerializable for NodeId {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("NodeId");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.location {
-      o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new("generation", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.zone {
-      o_prot.write_field_begin(&TFieldIdentifier::new("zone", TType::I32, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1437,10 +1437,10 @@ impl TSerializable for Saved {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Saved");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.lives {
-      o_prot.write_field_begin(&TFieldIdentifier::new("lives", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -1449,7 +1449,7 @@ impl TSerializable for Saved {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.placement {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placement", TType::List, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -1458,7 +1458,7 @@ impl TSerializable for Saved {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new("settlement", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1643,35 +1643,35 @@ impl TSerializable for RebalanceStatus {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("RebalanceStatus");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.sender {
-      o_prot.write_field_begin(&TFieldIdentifier::new("sender", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.phase {
-      o_prot.write_field_begin(&TFieldIdentifier::new("phase", TType::I32, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.admitted {
-      o_prot.write_field_begin(&TFieldIdentifier::new("admitted", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.read_placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("read_placement_id", TType::I64, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.placement_ids {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placement_ids", TType::List, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
       for e in fld_var {
         o_prot.write_i64(*e)?;
@@ -1680,42 +1680,42 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.seen_generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new("seen_generation", TType::I64, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.replicas {
-      o_prot.write_field_begin(&TFieldIdentifier::new("replicas", TType::I32, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 8))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.sequence {
-      o_prot.write_field_begin(&TFieldIdentifier::new("sequence", TType::I64, 9))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 9))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.gave_up {
-      o_prot.write_field_begin(&TFieldIdentifier::new("gave_up", TType::Bool, 10))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 10))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new("stops_on_split", TType::Bool, 11))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 11))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new("settlement", TType::I64, 12))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 12))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.saved {
-      o_prot.write_field_begin(&TFieldIdentifier::new("saved", TType::Struct, 13))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 13))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_forced {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_forced", TType::Bool, 14))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1868,10 +1868,10 @@ impl TSerializable for PlacementHistory {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("PlacementHistory");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.placements {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placements", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::List, fld_var.len() as i32))?;
       for e in fld_var {
         o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, e.len() as i32))?;
@@ -1884,27 +1884,27 @@ impl TSerializable for PlacementHistory {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.read_placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("read_placement_id", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.replicas {
-      o_prot.write_field_begin(&TFieldIdentifier::new("replicas", TType::I32, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new("stops_on_split", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new("settlement", TType::I64, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.restored {
-      o_prot.write_field_begin(&TFieldIdentifier::new("restored", TType::List, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -1913,12 +1913,12 @@ impl TSerializable for PlacementHistory {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.restored_settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new("restored_settlement", TType::I64, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.restored_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new("restored_at", TType::I64, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1996,15 +1996,15 @@ impl TSerializable for StatusReply {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StatusReply");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.status {
-      o_prot.write_field_begin(&TFieldIdentifier::new("status", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.history {
-      o_prot.write_field_begin(&TFieldIdentifier::new("history", TType::Struct, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -2094,25 +2094,25 @@ impl TSerializable for Seat {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Seat");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.voter {
-      o_prot.write_field_begin(&TFieldIdentifier::new("voter", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.node {
-      o_prot.write_field_begin(&TFieldIdentifier::new("node", TType::Struct, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_durable {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_durable", TType::Bool, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_leaving {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_leaving", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -2194,20 +2194,20 @@ impl TSerializable for Stamp {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Stamp");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.era {
-      o_prot.write_field_begin(&TFieldIdentifier::new("era", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.epoch {
-      o_prot.write_field_begin(&TFieldIdentifier::new("epoch", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.founder {
-      o_prot.write_field_begin(&TFieldIdentifier::new("founder", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -2301,15 +2301,15 @@ impl TSerializable for Configuration {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Configuration");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.stamp {
-      o_prot.write_field_begin(&TFieldIdentifier::new("stamp", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.seats {
-      o_prot.write_field_begin(&TFieldIdentifier::new("seats", TType::List, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -2318,7 +2318,7 @@ impl TSerializable for Configuration {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.absent {
-      o_prot.write_field_begin(&TFieldIdentifier::new("absent", TType::List, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -2395,15 +2395,15 @@ impl TSerializable for Ballot {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Ballot");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.round {
-      o_prot.write_field_begin(&TFieldIdentifier::new("round", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.voter {
-      o_prot.write_field_begin(&TFieldIdentifier::new("voter", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -2483,20 +2483,20 @@ impl TSerializable for Vote {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Vote");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.promised {
-      o_prot.write_field_begin(&TFieldIdentifier::new("promised", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.accepted_in {
-      o_prot.write_field_begin(&TFieldIdentifier::new("accepted_in", TType::Struct, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.accepted {
-      o_prot.write_field_begin(&TFieldIdentifier::new("accepted", TType::Struct, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -2706,50 +2706,50 @@ impl TSerializable for Report {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Report");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.sender {
-      o_prot.write_field_begin(&TFieldIdentifier::new("sender", TType::Struct, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.gossip_generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new("gossip_generation", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_goodbye {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_goodbye", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.stamp {
-      o_prot.write_field_begin(&TFieldIdentifier::new("stamp", TType::Struct, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.configuration {
-      o_prot.write_field_begin(&TFieldIdentifier::new("configuration", TType::Struct, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 6))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.vote {
-      o_prot.write_field_begin(&TFieldIdentifier::new("vote", TType::Struct, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 7))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.vote_counts {
-      o_prot.write_field_begin(&TFieldIdentifier::new("vote_counts", TType::Bool, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.unheard {
-      o_prot.write_field_begin(&TFieldIdentifier::new("unheard", TType::List, 9))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 9))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
       for e in fld_var {
         o_prot.write_i64(*e)?;
@@ -2758,7 +2758,7 @@ impl TSerializable for Report {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.exited {
-      o_prot.write_field_begin(&TFieldIdentifier::new("exited", TType::List, 10))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 10))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -2767,7 +2767,7 @@ impl TSerializable for Report {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.lost {
-      o_prot.write_field_begin(&TFieldIdentifier::new("lost", TType::List, 11))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 11))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -2776,7 +2776,7 @@ impl TSerializable for Report {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.declared {
-      o_prot.write_field_begin(&TFieldIdentifier::new("declared", TType::List, 12))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 12))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -2785,7 +2785,7 @@ impl TSerializable for Report {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.served {
-      o_prot.write_field_begin(&TFieldIdentifier::new("served", TType::List, 13))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 13))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -2794,7 +2794,7 @@ impl TSerializable for Report {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.grants {
-      o_prot.write_field_begin(&TFieldIdentifier::new("grants", TType::Bool, 14))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -2902,30 +2902,30 @@ impl TSerializable for Promises {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Promises");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.voter {
-      o_prot.write_field_begin(&TFieldIdentifier::new("voter", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new("generation", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.configuration {
-      o_prot.write_field_begin(&TFieldIdentifier::new("configuration", TType::Struct, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.vote {
-      o_prot.write_field_begin(&TFieldIdentifier::new("vote", TType::Struct, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -3001,15 +3001,15 @@ impl TSerializable for Cursor {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Cursor");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.stripe {
-      o_prot.write_field_begin(&TFieldIdentifier::new("stripe", TType::I32, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.after {
-      o_prot.write_field_begin(&TFieldIdentifier::new("after", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3129,25 +3129,25 @@ impl TSerializable for Pull {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Pull");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.puller {
-      o_prot.write_field_begin(&TFieldIdentifier::new("puller", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.read_placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("read_placement_id", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.down {
-      o_prot.write_field_begin(&TFieldIdentifier::new("down", TType::List, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -3156,12 +3156,12 @@ impl TSerializable for Pull {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.cursor {
-      o_prot.write_field_begin(&TFieldIdentifier::new("cursor", TType::Struct, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.digests {
-      o_prot.write_field_begin(&TFieldIdentifier::new("digests", TType::List, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
       for e in fld_var {
         o_prot.write_i64(*e)?;
@@ -3271,10 +3271,10 @@ impl TSerializable for Page {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Page");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.pairs {
-      o_prot.write_field_begin(&TFieldIdentifier::new("pairs", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -3283,17 +3283,17 @@ impl TSerializable for Page {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.next_page {
-      o_prot.write_field_begin(&TFieldIdentifier::new("next_page", TType::Struct, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.busy {
-      o_prot.write_field_begin(&TFieldIdentifier::new("busy", TType::Bool, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.same {
-      o_prot.write_field_begin(&TFieldIdentifier::new("same", TType::List, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::I32, fld_var.len() as i32))?;
       for e in fld_var {
         o_prot.write_i32(*e)?;
@@ -3417,40 +3417,40 @@ impl TSerializable for RecentWrite {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("RecentWrite");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("id", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.point {
-      o_prot.write_field_begin(&TFieldIdentifier::new("point", TType::I32, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.existed {
-      o_prot.write_field_begin(&TFieldIdentifier::new("existed", TType::Bool, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.differs {
-      o_prot.write_field_begin(&TFieldIdentifier::new("differs", TType::Bool, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_undone {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_undone", TType::Bool, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_from_disk {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_from_disk", TType::Bool, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3544,10 +3544,10 @@ impl TSerializable for RecentWrites {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("RecentWrites");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.writes {
-      o_prot.write_field_begin(&TFieldIdentifier::new("writes", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -3556,12 +3556,12 @@ impl TSerializable for RecentWrites {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.next_place {
-      o_prot.write_field_begin(&TFieldIdentifier::new("next_place", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.restored_for {
-      o_prot.write_field_begin(&TFieldIdentifier::new("restored_for", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3726,65 +3726,65 @@ impl TSerializable for ServerStats {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ServerStats");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.open {
-      o_prot.write_field_begin(&TFieldIdentifier::new("open", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.opened {
-      o_prot.write_field_begin(&TFieldIdentifier::new("opened", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.calls {
-      o_prot.write_field_begin(&TFieldIdentifier::new("calls", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.evicted {
-      o_prot.write_field_begin(&TFieldIdentifier::new("evicted", TType::I64, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.evicted_by_address {
-      o_prot.write_field_begin(&TFieldIdentifier::new("evicted_by_address", TType::I64, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.idle {
-      o_prot.write_field_begin(&TFieldIdentifier::new("idle", TType::I64, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 6))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.malformed {
-      o_prot.write_field_begin(&TFieldIdentifier::new("malformed", TType::I64, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.timed_out {
-      o_prot.write_field_begin(&TFieldIdentifier::new("timed_out", TType::I64, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.too_large {
-      o_prot.write_field_begin(&TFieldIdentifier::new("too_large", TType::I64, 9))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 9))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.exceptions {
-      o_prot.write_field_begin(&TFieldIdentifier::new("exceptions", TType::I64, 10))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 10))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.no_thread {
-      o_prot.write_field_begin(&TFieldIdentifier::new("no_thread", TType::I64, 11))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 11))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.failed_accepts {
-      o_prot.write_field_begin(&TFieldIdentifier::new("failed_accepts", TType::I64, 12))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 12))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4027,55 +4027,55 @@ impl TSerializable for NodeStats {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("NodeStats");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.keys {
-      o_prot.write_field_begin(&TFieldIdentifier::new("keys", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.primary_keys {
-      o_prot.write_field_begin(&TFieldIdentifier::new("primary_keys", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.bytes {
-      o_prot.write_field_begin(&TFieldIdentifier::new("bytes", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.replicas {
-      o_prot.write_field_begin(&TFieldIdentifier::new("replicas", TType::I32, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 4))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.phase {
-      o_prot.write_field_begin(&TFieldIdentifier::new("phase", TType::I32, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 5))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.serving {
-      o_prot.write_field_begin(&TFieldIdentifier::new("serving", TType::Bool, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.keys_received {
-      o_prot.write_field_begin(&TFieldIdentifier::new("keys_received", TType::I64, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 8))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.server {
-      o_prot.write_field_begin(&TFieldIdentifier::new("server", TType::Struct, 9))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 9))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.silent {
-      o_prot.write_field_begin(&TFieldIdentifier::new("silent", TType::List, 10))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 10))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -4084,17 +4084,17 @@ impl TSerializable for NodeStats {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.silent_for {
-      o_prot.write_field_begin(&TFieldIdentifier::new("silent_for", TType::I64, 11))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 11))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.superseded {
-      o_prot.write_field_begin(&TFieldIdentifier::new("superseded", TType::I64, 12))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 12))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.cut_links {
-      o_prot.write_field_begin(&TFieldIdentifier::new("cut_links", TType::List, 13))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 13))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -4103,22 +4103,22 @@ impl TSerializable for NodeStats {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_stopped {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_stopped", TType::Bool, 14))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new("stops_on_split", TType::Bool, 15))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 15))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.program {
-      o_prot.write_field_begin(&TFieldIdentifier::new("program", TType::String, 16))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 16))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.missing {
-      o_prot.write_field_begin(&TFieldIdentifier::new("missing", TType::List, 17))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 17))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -4127,7 +4127,7 @@ impl TSerializable for NodeStats {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.full_disk {
-      o_prot.write_field_begin(&TFieldIdentifier::new("full_disk", TType::String, 30))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 30))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4249,10 +4249,10 @@ impl TSerializable for Topology {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Topology");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.members {
-      o_prot.write_field_begin(&TFieldIdentifier::new("members", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -4261,12 +4261,12 @@ impl TSerializable for Topology {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.has_legacy {
-      o_prot.write_field_begin(&TFieldIdentifier::new("has_legacy", TType::Bool, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 2))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.read_members {
-      o_prot.write_field_begin(&TFieldIdentifier::new("read_members", TType::List, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -4275,7 +4275,7 @@ impl TSerializable for Topology {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4379,24 +4379,24 @@ impl TSerializable for ListedKey {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ListedKey");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("bytes", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.bytes)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 3))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
     o_prot.write_i64(self.version)?;
     o_prot.write_field_end()?;
     if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new("expires_at", TType::I64, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4467,9 +4467,9 @@ impl TSerializable for KeyPage {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("KeyPage");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("keys", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
     for e in &self.keys {
       e.write_to_out_protocol(o_prot)?;
@@ -4477,7 +4477,7 @@ impl TSerializable for KeyPage {
     o_prot.write_list_end()?;
     o_prot.write_field_end()?;
     if let Some(ref fld_var) = self.cursor {
-      o_prot.write_field_begin(&TFieldIdentifier::new("cursor", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4548,20 +4548,20 @@ impl TSerializable for KeyRange {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("KeyRange");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.prefix {
-      o_prot.write_field_begin(&TFieldIdentifier::new("prefix", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.first {
-      o_prot.write_field_begin(&TFieldIdentifier::new("first", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.limit {
-      o_prot.write_field_begin(&TFieldIdentifier::new("limit", TType::String, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4651,9 +4651,9 @@ impl TSerializable for ScannedKeys {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ScannedKeys");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("keys", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
     for e in &self.keys {
       e.write_to_out_protocol(o_prot)?;
@@ -4661,11 +4661,11 @@ impl TSerializable for ScannedKeys {
     o_prot.write_list_end()?;
     o_prot.write_field_end()?;
     if let Some(ref fld_var) = self.next_page {
-      o_prot.write_field_begin(&TFieldIdentifier::new("next_page", TType::Struct, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
-    o_prot.write_field_begin(&TFieldIdentifier::new("busy", TType::Bool, 3))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
     o_prot.write_bool(self.busy)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -4738,20 +4738,20 @@ impl TSerializable for HeldCopy {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("HeldCopy");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.bytes {
-      o_prot.write_field_begin(&TFieldIdentifier::new("bytes", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_finished {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_finished", TType::Bool, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -7203,9 +7203,9 @@ impl StoreGetArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("get_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7264,10 +7264,10 @@ impl StoreGetResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreGetResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::String, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 0))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -7322,12 +7322,12 @@ impl StorePutArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("put_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
     o_prot.write_bytes(&self.value)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7381,12 +7381,12 @@ impl StoreWriteArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("write_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
     o_prot.write_bytes(&self.value)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7454,15 +7454,15 @@ impl StoreWriteResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreWriteResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::I64, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 0))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -7509,9 +7509,9 @@ impl StoreFetchArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("fetch_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7579,15 +7579,15 @@ impl StoreFetchResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreFetchResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -7634,9 +7634,9 @@ impl StoreUnsetArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("unset_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7704,15 +7704,15 @@ impl StoreUnsetResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreUnsetResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -7775,15 +7775,15 @@ impl StoreWriteIfArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("write_if_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("value", TType::String, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
     o_prot.write_bytes(&self.value)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 3))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
     o_prot.write_i64(self.version)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7851,15 +7851,15 @@ impl StoreWriteIfResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreWriteIfResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -7914,12 +7914,12 @@ impl StoreUnsetIfArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("unset_if_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("version", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.version)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -7987,15 +7987,15 @@ impl StoreUnsetIfResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreUnsetIfResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8048,9 +8048,9 @@ impl StoreWriteManyArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("write_many_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("writes", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.writes.len() as i32))?;
     for e in &self.writes {
       e.write_to_out_protocol(o_prot)?;
@@ -8128,10 +8128,10 @@ impl StoreWriteManyResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreWriteManyResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::List, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -8140,7 +8140,7 @@ impl StoreWriteManyResult {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8193,9 +8193,9 @@ impl StoreFetchManyArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("fetch_many_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("keys", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
     for e in &self.keys {
       o_prot.write_bytes(e)?;
@@ -8273,10 +8273,10 @@ impl StoreFetchManyResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreFetchManyResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::List, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -8285,7 +8285,7 @@ impl StoreFetchManyResult {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8348,15 +8348,15 @@ impl StoreListKeysArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("list_keys_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("prefix", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.prefix)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("cursor", TType::String, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
     o_prot.write_bytes(&self.cursor)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("limit", TType::I32, 3))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
     o_prot.write_i32(self.limit)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -8424,15 +8424,15 @@ impl StoreListKeysResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreListKeysResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8470,7 +8470,7 @@ impl StoreTopologyArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("topology_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -8537,15 +8537,15 @@ impl StoreTopologyResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreTopologyResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8616,18 +8616,18 @@ impl StoreScanArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("scan_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
     o_prot.write_i64(self.placement_id)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("cursor", TType::Struct, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
     self.cursor.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("range", TType::Struct, 3))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
     self.range.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("with_values", TType::Bool, 4))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
     o_prot.write_bool(self.with_values)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -8695,15 +8695,15 @@ impl StoreScanResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreScanResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8764,16 +8764,16 @@ impl StoreWriteAsPrimaryArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("write_as_primary_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("writes", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.writes.len() as i32))?;
     for e in &self.writes {
       e.write_to_out_protocol(o_prot)?;
     }
     o_prot.write_list_end()?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("generation", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.generation)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -8841,15 +8841,15 @@ impl StoreWriteAsPrimaryResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreWriteAsPrimaryResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -8926,22 +8926,22 @@ impl StoreReplicateArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("replicate_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("primary", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.primary.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("copies", TType::List, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.copies.len() as i32))?;
     for e in &self.copies {
       e.write_to_out_protocol(o_prot)?;
     }
     o_prot.write_list_end()?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 3))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
     o_prot.write_i64(self.placement_id)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("finished", TType::I64, 4))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
     o_prot.write_i64(self.finished)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9000,10 +9000,10 @@ impl StoreReplicateResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreReplicateResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9058,12 +9058,12 @@ impl StoreWaitUntilFinishedArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("wait_until_finished_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("generation", TType::I64, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
     o_prot.write_i64(self.generation)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("sequence", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.sequence)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9131,15 +9131,15 @@ impl StoreWaitUntilFinishedResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreWaitUntilFinishedResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9192,9 +9192,9 @@ impl StoreRecallWritesArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("recall_writes_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("ids", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.ids.len() as i32))?;
     for e in &self.ids {
       e.write_to_out_protocol(o_prot)?;
@@ -9272,10 +9272,10 @@ impl StoreRecallWritesResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreRecallWritesResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::List, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -9284,7 +9284,7 @@ impl StoreRecallWritesResult {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9345,16 +9345,16 @@ impl StoreFetchAsOwnerArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("fetch_as_owner_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("keys", TType::List, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
     for e in &self.keys {
       o_prot.write_bytes(e)?;
     }
     o_prot.write_list_end()?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.placement_id)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9428,10 +9428,10 @@ impl StoreFetchAsOwnerResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreFetchAsOwnerResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::List, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -9440,7 +9440,7 @@ impl StoreFetchAsOwnerResult {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9495,12 +9495,12 @@ impl StoreConfirmArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("confirm_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("member", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.member.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("placement_id", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.placement_id)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9568,15 +9568,15 @@ impl StoreConfirmResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreConfirmResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9623,9 +9623,9 @@ impl StoreReportArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("report_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("report", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.report.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9693,15 +9693,15 @@ impl StoreReportResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreReportResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9756,12 +9756,12 @@ impl StoreRebalanceStatusArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("rebalance_status_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("status", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.status.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("wants_history", TType::Bool, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 2))?;
     o_prot.write_bool(self.wants_history)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9829,15 +9829,15 @@ impl StoreRebalanceStatusResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreRebalanceStatusResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -9884,9 +9884,9 @@ impl StorePullArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("pull_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("pull", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.pull.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -9954,15 +9954,15 @@ impl StorePullResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StorePullResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -10017,12 +10017,12 @@ impl StorePullWritesArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("pull_writes_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("pull", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.pull.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("place", TType::I64, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
     o_prot.write_i64(self.place)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -10090,15 +10090,15 @@ impl StorePullWritesResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StorePullWritesResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
-      o_prot.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -10145,9 +10145,9 @@ impl StoreStatsArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("stats_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("count_primary", TType::Bool, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 1))?;
     o_prot.write_bool(self.count_primary)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -10206,10 +10206,10 @@ impl StoreStatsResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreStatsResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -10256,9 +10256,9 @@ impl StoreHeldCopyArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("held_copy_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -10317,10 +10317,10 @@ impl StoreHeldCopyResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("StoreHeldCopyResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }

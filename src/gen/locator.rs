@@ -277,15 +277,15 @@ impl TSerializable for Location {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Location");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.address {
-      o_prot.write_field_begin(&TFieldIdentifier::new("address", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.port {
-      o_prot.write_field_begin(&TFieldIdentifier::new("port", TType::I16, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I16, 2))?;
       o_prot.write_i16(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -412,30 +412,30 @@ impl TSerializable for Member {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Member");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.location {
-      o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.incarnation {
-      o_prot.write_field_begin(&TFieldIdentifier::new("incarnation", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.status {
-      o_prot.write_field_begin(&TFieldIdentifier::new("status", TType::I32, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new("generation", TType::I64, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.tags {
-      o_prot.write_field_begin(&TFieldIdentifier::new("tags", TType::Map, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Map, 5))?;
       o_prot.write_map_begin(&TMapIdentifier::new(TType::String, TType::String, fld_var.len() as i32))?;
       for (k, v) in fld_var {
         o_prot.write_string(k)?;
@@ -445,12 +445,12 @@ impl TSerializable for Member {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.forget_in {
-      o_prot.write_field_begin(&TFieldIdentifier::new("forget_in", TType::I64, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 6))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.has_ended {
-      o_prot.write_field_begin(&TFieldIdentifier::new("has_ended", TType::Bool, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -581,25 +581,25 @@ impl TSerializable for Gossip {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Gossip");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.sender {
-      o_prot.write_field_begin(&TFieldIdentifier::new("sender", TType::Struct, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.membership_digest {
-      o_prot.write_field_begin(&TFieldIdentifier::new("membership_digest", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.members {
-      o_prot.write_field_begin(&TFieldIdentifier::new("members", TType::List, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -608,17 +608,17 @@ impl TSerializable for Gossip {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.full {
-      o_prot.write_field_begin(&TFieldIdentifier::new("full", TType::Bool, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.learned {
-      o_prot.write_field_begin(&TFieldIdentifier::new("learned", TType::Bool, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.joins {
-      o_prot.write_field_begin(&TFieldIdentifier::new("joins", TType::Struct, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 7))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -747,30 +747,30 @@ impl TSerializable for Event {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Event");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.sequence {
-      o_prot.write_field_begin(&TFieldIdentifier::new("sequence", TType::I64, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.at {
-      o_prot.write_field_begin(&TFieldIdentifier::new("at", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.kind {
-      o_prot.write_field_begin(&TFieldIdentifier::new("kind", TType::I32, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.location {
-      o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.tags {
-      o_prot.write_field_begin(&TFieldIdentifier::new("tags", TType::Map, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Map, 5))?;
       o_prot.write_map_begin(&TMapIdentifier::new(TType::String, TType::String, fld_var.len() as i32))?;
       for (k, v) in fld_var {
         o_prot.write_string(k)?;
@@ -780,12 +780,12 @@ impl TSerializable for Event {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.moved {
-      o_prot.write_field_begin(&TFieldIdentifier::new("moved", TType::Double, 6))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Double, 6))?;
       o_prot.write_double(fld_var.into())?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.text {
-      o_prot.write_field_begin(&TFieldIdentifier::new("text", TType::String, 7))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 7))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -878,10 +878,10 @@ impl TSerializable for Events {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("Events");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.events {
-      o_prot.write_field_begin(&TFieldIdentifier::new("events", TType::List, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -890,12 +890,12 @@ impl TSerializable for Events {
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.last {
-      o_prot.write_field_begin(&TFieldIdentifier::new("last", TType::I64, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.is_gap {
-      o_prot.write_field_begin(&TFieldIdentifier::new("is_gap", TType::Bool, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -997,30 +997,30 @@ impl TSerializable for NetworkTime {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("NetworkTime");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new("network", TType::String, 1))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.source {
-      o_prot.write_field_begin(&TFieldIdentifier::new("source", TType::I32, 2))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.time {
-      o_prot.write_field_begin(&TFieldIdentifier::new("time", TType::I64, 3))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.earliest {
-      o_prot.write_field_begin(&TFieldIdentifier::new("earliest", TType::I64, 4))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.date {
-      o_prot.write_field_begin(&TFieldIdentifier::new("date", TType::I64, 5))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1456,7 +1456,7 @@ impl BasePingArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ping_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -1495,7 +1495,7 @@ impl BasePingResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("BasePingResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -1531,7 +1531,7 @@ impl BaseServiceTypeArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("service_type_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -1589,10 +1589,10 @@ impl BaseServiceTypeResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("BaseServiceTypeResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::String, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 0))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -1630,7 +1630,7 @@ impl BaseServiceTypesArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("service_types_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -1694,10 +1694,10 @@ impl BaseServiceTypesResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("BaseServiceTypesResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::List, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
       for e in fld_var {
         o_prot.write_string(e)?;
@@ -1739,7 +1739,7 @@ impl BaseDebugArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("debug_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -1775,7 +1775,7 @@ impl BaseDieArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("die_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -2737,9 +2737,9 @@ impl LocatorJoinArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("join_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.location.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -2799,12 +2799,12 @@ impl LocatorRemoveArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("remove_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.location.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("authorities", TType::List, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.authorities.len() as i32))?;
     for e in &self.authorities {
       e.write_to_out_protocol(o_prot)?;
@@ -2868,12 +2868,12 @@ impl LocatorAddArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("add_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.location.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("authorities", TType::List, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
     o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.authorities.len() as i32))?;
     for e in &self.authorities {
       e.write_to_out_protocol(o_prot)?;
@@ -2914,7 +2914,7 @@ impl LocatorGetAllArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("get_all_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -2978,10 +2978,10 @@ impl LocatorGetAllResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorGetAllResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::List, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
@@ -3032,9 +3032,9 @@ impl LocatorGetNodeArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("get_node_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("key", TType::String, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
     o_prot.write_bytes(&self.key)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -3093,10 +3093,10 @@ impl LocatorGetNodeResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorGetNodeResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -3143,9 +3143,9 @@ impl LocatorExchangeArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("exchange_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("gossip", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.gossip.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -3204,10 +3204,10 @@ impl LocatorExchangeResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorExchangeResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -3245,7 +3245,7 @@ impl LocatorMembersArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("members_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -3303,10 +3303,10 @@ impl LocatorMembersResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorMembersResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -3353,9 +3353,9 @@ impl LocatorPingReqArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("ping_req_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.location.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -3414,10 +3414,10 @@ impl LocatorPingReqResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorPingReqResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3464,9 +3464,9 @@ impl LocatorTunnelArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("tunnel_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.location.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -3525,10 +3525,10 @@ impl LocatorTunnelResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorTunnelResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3575,9 +3575,9 @@ impl LocatorDeclareGoneArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("declare_gone_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("location", TType::Struct, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
     self.location.write_to_out_protocol(o_prot)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -3636,10 +3636,10 @@ impl LocatorDeclareGoneResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorDeclareGoneResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Bool, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3694,12 +3694,12 @@ impl LocatorEventsArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("events_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("after", TType::I64, 1))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
     o_prot.write_i64(self.after)?;
     o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new("timeout_ms", TType::I32, 2))?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
     o_prot.write_i32(self.timeout_ms)?;
     o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
@@ -3758,10 +3758,10 @@ impl LocatorEventsResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorEventsResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
@@ -3799,7 +3799,7 @@ impl LocatorNetworkTimeArgs {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("network_time_args");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
@@ -3857,10 +3857,10 @@ impl LocatorNetworkTimeResult {
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new("LocatorNetworkTimeResult");
+    let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::Struct, 0))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
