@@ -175,16 +175,29 @@ impl MessageReader {
     }
 
     /// Counts one read.
+    #[inline]
     fn count(&mut self, bytes: usize) -> io::Result<()> {
         self.bytes_read += bytes;
         self.reads += 1;
-        if self.bytes_read <= self.max_message && self.reads <= MAX_READS {
-            return Ok(());
+        match self.bytes_read <= self.max_message && self.reads <= MAX_READS {
+            true => Ok(()),
+            false => Err(self.fail_as_too_large()),
         }
+    }
+
+    #[cold]
+    fn fail_as_too_large(&mut self) -> io::Error {
         self.failure = Some(io::ErrorKind::FileTooLarge);
         let max = self.max_message;
         let message = format!("a message of more than {max} bytes or {MAX_READS} reads");
-        Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
+        io::Error::new(io::ErrorKind::FileTooLarge, message)
+    }
+
+    /// Fills `buffer` with more than is buffered.
+    #[cold]
+    fn read_in_parts(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        // `Take` has the standard loop over `read`.
+        self.take(u64::MAX).read_exact(buffer)
     }
 
     /// Called before each read of the socket. The first one of a message starts its clock.
@@ -215,22 +228,15 @@ impl Read for MessageReader {
         read.and_then(|read| self.count(read).map(|()| read))
     }
 
-    /// Most reads are a few bytes that are buffered already.
-    fn read_exact(&mut self, mut buffer: &mut [u8]) -> io::Result<()> {
-        if let Some(bytes) = self.reader.buffer().get(..buffer.len()) {
-            buffer.copy_from_slice(bytes);
-            self.reader.consume(buffer.len());
-            return self.count(buffer.len());
-        }
-        while !buffer.is_empty() {
-            match self.read(buffer) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => buffer = &mut buffer[read..],
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => (),
-                Err(e) => return Err(e),
-            }
-        }
-        Ok(())
+    /// Most reads are a number that is buffered already. Inlined, they copy it without a call.
+    #[inline(always)]
+    fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        let Some(bytes) = self.reader.buffer().get(..buffer.len()) else {
+            return self.read_in_parts(buffer);
+        };
+        buffer.copy_from_slice(bytes);
+        self.reader.consume(buffer.len());
+        self.count(buffer.len())
     }
 }
 
@@ -274,9 +280,9 @@ impl MessageWriter {
 }
 
 impl Write for MessageWriter {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.message.extend_from_slice(bytes);
-        Ok(bytes.len())
+        self.message.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -54,6 +54,8 @@ pub(crate) struct Recorder<'a> {
     method: Vec<u8>,
     began: Instant,
     is_deferred: bool,
+    /// The counters of that method, once a call of it has had no application exception.
+    times: Option<Arc<Times>>,
 }
 
 /// A call that has begun.
@@ -70,6 +72,7 @@ impl MethodTimes {
             method: Vec::new(),
             began: Instant::now(),
             is_deferred: false,
+            times: None,
         }
     }
 
@@ -99,9 +102,12 @@ impl MethodTimes {
 impl Recorder<'_> {
     /// A call starts with these bytes.
     pub fn start(&mut self, call: &[u8]) {
-        self.method.clear();
         let name = call.get(4..).and_then(split_string);
-        self.method.extend(name.map_or(&[][..], |(name, _)| name));
+        let name = name.map_or(&[][..], |(name, _)| name);
+        if name != self.method {
+            name.clone_into(&mut self.method);
+            self.times = None;
+        }
         self.began = Instant::now();
     }
 
@@ -118,8 +124,12 @@ impl Recorder<'_> {
         self.time(false)
     }
 
-    fn time(&self, is_exception: bool) -> CallTime {
-        let times = self.all.find(&self.method, !is_exception);
+    fn time(&mut self, is_exception: bool) -> CallTime {
+        let find = || self.all.find(&self.method, !is_exception);
+        let times = match is_exception {
+            true => find(),
+            false => self.times.get_or_insert_with(find).clone(),
+        };
         let began = self.began;
         CallTime { times, began }
     }

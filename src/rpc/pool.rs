@@ -178,21 +178,19 @@ impl<C> Pool<C> {
     }
 
     fn take_idle(&self, location: &Location) -> Option<PooledConnection<C>> {
+        let (process, now) = (process::id(), Instant::now());
         let mut all = self.connections.lock();
-        let process = process::id();
         if self.process.swap(process, Relaxed) != process {
             all.clear();
         }
         let connections = all.get_mut(location)?;
         let newest = connections.idle.pop()?;
-        if newest.is_too_old() {
+        if newest.is_too_old(now) {
             // The others are older.
             connections.idle.clear();
             return None;
         }
-        connections
-            .busy
-            .push((newest.stream.clone(), Instant::now()));
+        connections.busy.push((newest.stream.clone(), now));
         Some(newest)
     }
 
@@ -200,10 +198,10 @@ impl<C> Pool<C> {
         let connection = self.dialer.open_by_detour(self.timeouts, location)?;
         let stream = connection.tcp.clone();
         let (input, output) = client_protocols(connection, self.timeouts.reply);
-        let mut all = self.connections.lock();
+        let (now, mut all) = (Instant::now(), self.connections.lock());
         if !all.contains_key(location) {
             // Keeps the map from growing with every peer that was ever called.
-            let is_recent = |idle: &PooledConnection<C>| !idle.is_too_old();
+            let is_recent = |idle: &PooledConnection<C>| !idle.is_too_old(now);
             all.retain(|_, known| {
                 !known.busy.is_empty() || known.idle.last().is_some_and(is_recent)
             });
@@ -212,20 +210,20 @@ impl<C> Pool<C> {
             idle: Vec::new(),
             busy: Vec::new(),
         });
-        connections.busy.push((stream.clone(), Instant::now()));
+        connections.busy.push((stream.clone(), now));
         Ok(PooledConnection {
             location: location.clone(),
             client: (self.client)(input, output),
             stream,
             is_reused: false,
-            idle_since: Instant::now(),
+            idle_since: now,
         })
     }
 }
 
 impl<C> PooledConnection<C> {
     /// Was it idle for so long that its server may close it?
-    fn is_too_old(&self) -> bool {
-        self.idle_since.elapsed() >= Pool::<C>::MAX_IDLE_AGE
+    fn is_too_old(&self, now: Instant) -> bool {
+        now - self.idle_since >= Pool::<C>::MAX_IDLE_AGE
     }
 }

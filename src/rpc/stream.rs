@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::rpc::timed::{Timed, name_timeout};
 use crate::rpc::tls::stream::TlsStream;
-use crate::sys::TcpStream;
+use crate::sys::{TcpStream, send_now};
 
 /// Both directions of a connection. Clones are the same connection.
 #[derive(Clone)]
@@ -30,7 +30,11 @@ impl Stream {
     /// Writes all of `bytes` within `timeout` in total.
     pub(crate) fn write_all(&self, bytes: &[u8], timeout: Duration) -> io::Result<()> {
         match &self.tls {
-            None => Timed::new(&self.tcp, timeout).write_all(bytes),
+            None => match &bytes[send_now(&self.tcp, bytes)?..] {
+                // The kernel takes most messages at once, and then no clock is read.
+                [] => Ok(()),
+                rest => Timed::new(&self.tcp, timeout).write_all(rest),
+            },
             Some(tls) => tls.write_all(bytes, timeout),
         }
     }
