@@ -10,6 +10,8 @@
 //!   the call cannot be found, the connection is closed.
 //! * A connection that the server closes is first read for a moment (`linger`).
 
+mod arguments;
+
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,10 +20,10 @@ use thrift::protocol::{TInputProtocol, TMessageType};
 use thrift::server::{TProcessor, handle_process_result};
 use thrift::{ProtocolError, ProtocolErrorKind};
 
+use self::arguments::Arguments;
 use crate::error::message;
-use crate::rpc::arguments::Arguments;
+use crate::rpc::message::other_protocol::{self, MAX_METHOD_NAME};
 use crate::rpc::message::{Input, Output, protocols};
-use crate::rpc::other_protocol::{self, MAX_METHOD_NAME};
 use crate::rpc::responder::{DeferredReplies, Responder};
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;

@@ -1,5 +1,7 @@
 //! The two directions of a connection as messages, with limits on size and time.
 
+pub(super) mod other_protocol;
+
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -8,7 +10,6 @@ use std::time::Duration;
 use thrift::TConfiguration;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TInputProtocol};
 
-use crate::rpc::other_protocol;
 use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 

@@ -9,15 +9,13 @@
 //! [`batcher`] (calls of many threads to one peer, sent together).
 //!
 //! An incoming call passes `server` → [`dispatch`] → a [`FastPath`](dispatch::FastPath) or the
-//! generated processor, which reads it through `arguments`. `other_protocol` answers clients that
-//! speak something else. Below, `message` limits the size and time of messages, `stream` is TCP or
-//! TLS, and `timed` is TCP with a deadline. While the link to a peer is cut, pools reach it by way of
-//! another one (`tunnel`).
+//! generated processor. `dispatch` closes a connection that is idle, and `server_state/eviction` chooses
+//! those to close when there are too many. Below, `message` limits the size and time of messages,
+//! `stream` is TCP or TLS, and `timed` is TCP with a deadline. While the link to a peer is cut, pools
+//! reach it by way of another one (`tunnel`).
 
-mod arguments;
 #[doc(hidden)]
 pub mod batcher;
-mod connections;
 pub mod dialer;
 pub mod dispatch;
 #[doc(hidden)]
@@ -25,7 +23,6 @@ pub mod fanout;
 pub mod limits;
 mod message;
 pub mod method_times;
-mod other_protocol;
 pub mod pool;
 pub mod responder;
 pub mod server;

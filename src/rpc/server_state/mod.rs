@@ -1,5 +1,7 @@
 //! `ServerState`: what the threads of one server share, and the connection that each serves.
 
+mod eviction;
+
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Shutdown as Direction, SocketAddr};
@@ -8,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use log::{debug, warn};
 
+use self::eviction::ConnectionTable;
 use crate::log_limit::LogLimiter;
 use crate::plural::counted;
-use crate::rpc::connections::ConnectionTable;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::method_times::MethodTimes;
 use crate::rpc::stats::{CloseReason, Counters};

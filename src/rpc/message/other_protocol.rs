@@ -12,7 +12,7 @@ use thrift::{ApplicationError, ApplicationErrorKind};
 use crate::rpc::tls::errors::UNEXPECTED as UNEXPECTED_TLS;
 
 /// The longest method name, in bytes. A longer one shows that the peer speaks another protocol.
-pub(super) const MAX_METHOD_NAME: usize = 128;
+pub const MAX_METHOD_NAME: usize = 128;
 
 /// The first bytes of a message of Thrift's strict binary protocol, and of the compact one.
 const BINARY: &[u8] = &[0x80, 1];
@@ -28,7 +28,7 @@ const JSON: &str = "Thrift's JSON protocol, where the binary protocol was expect
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`]. It names the other protocol if that is a known one.
-pub(super) fn check(bytes: &[u8]) -> io::Result<()> {
+pub fn check(bytes: &[u8]) -> io::Result<()> {
     match name(bytes) {
         Some(other) => Err(io::Error::new(io::ErrorKind::InvalidData, other)),
         None => Ok(()),
@@ -56,7 +56,7 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
 
 /// What a client that sent these first bytes is answered in its own protocol. None if that
 /// protocol has no answer, or the call's header is incomplete.
-pub(super) fn answer(bytes: &[u8]) -> Option<Vec<u8>> {
+pub fn answer(bytes: &[u8]) -> Option<Vec<u8>> {
     let name = name(bytes)?;
     let mut reply = Vec::new();
     match name {
