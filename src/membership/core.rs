@@ -3,17 +3,28 @@
 //! Its methods are in the files of their subjects: `inputs` and `queries` have those for the
 //! driver; the map in the module's documentation has the rest.
 
+mod apply;
+mod calls;
+mod failure_detector;
+mod inputs;
+mod legacy;
+pub(super) mod merge;
+mod queries;
+mod reports;
+mod schedule;
+mod timers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::timers::Timers;
 use super::action::{Action, Call, Failure, Token};
 use super::config::{self, Config};
 use super::event::Event;
 use super::member::{Member, Status};
 use super::rng::Rng;
 use super::table::MemberTable;
-use super::timers::Timers;
 use crate::location::Location;
 
 /// The time of an input, by two clocks.
@@ -36,7 +47,7 @@ pub struct Contact {
 
 /// A member to which a call failed, while helpers try to reach it.
 #[derive(Debug, Clone)]
-pub(super) struct IndirectProbe {
+struct IndirectProbe {
     /// How the call failed.
     pub failure: Failure,
     /// When the failed call was made.
@@ -58,73 +69,73 @@ pub(super) struct IndirectProbe {
 /// `wake_at` again.
 #[derive(Debug, Clone)]
 pub struct Membership {
-    pub(super) me: Location,
-    pub(super) network: Arc<str>,
-    pub(super) config: Config,
-    pub(super) rng: Rng,
-    pub(super) now: Now,
-    pub(super) table: MemberTable,
+    me: Location,
+    network: Arc<str>,
+    config: Config,
+    rng: Rng,
+    now: Now,
+    table: MemberTable,
     /// Live members and those in grace; this node included until it leaves.
-    pub(super) ring: BTreeSet<Location>,
-    pub(super) contacts: BTreeMap<Location, Contact>,
+    ring: BTreeSet<Location>,
+    contacts: BTreeMap<Location, Contact>,
     /// Locations whose records have changed recently, the newest last. An exchange has their
     /// current records.
-    pub(super) rumors: Vec<Location>,
+    rumors: Vec<Location>,
     /// This node has given up a record of its own that was too far ahead of the network's time.
-    pub(super) was_ahead: bool,
+    was_ahead: bool,
     /// How slow this node seems itself; 0 is healthy (see `failure_detector`).
-    pub(super) local_health: u32,
+    local_health: u32,
     /// The calls in flight. Tokens increase with time.
-    pub(super) calls: BTreeMap<Token, Call>,
-    pub(super) last_token: u64,
+    calls: BTreeMap<Token, Call>,
+    last_token: u64,
     /// Calls that the driver gets at the end of the current input.
-    pub(super) outbox: Vec<Action>,
+    outbox: Vec<Action>,
     /// When each SUSPECT member became SUSPECT here.
-    pub(super) suspect_since: BTreeMap<Location, Duration>,
+    suspect_since: BTreeMap<Location, Duration>,
     /// When a SUSPECT member becomes DOWN, a DOWN one in grace leaves the ring, and the record of
     /// one that is gone is dropped.
-    pub(super) timers: Timers,
+    timers: Timers,
     /// Running indirect probes, by target.
-    pub(super) indirect_probes: BTreeMap<Location, IndirectProbe>,
+    indirect_probes: BTreeMap<Location, IndirectProbe>,
     /// Members that do not reply to this node while a helper reaches them, each with that helper.
-    pub(super) cut_links: BTreeMap<Location, Location>,
+    cut_links: BTreeMap<Location, Location>,
     /// Members that are DOWN and may be running, each with the time since when: there is no proof
     /// that their processes have ended (see `failure_detector`).
-    pub(super) silent: BTreeMap<Location, Duration>,
+    silent: BTreeMap<Location, Duration>,
     /// They are not forgotten without proof.
-    pub(super) keeps_silent: bool,
+    keeps_silent: bool,
     /// Members that the layer above reported as unreachable: their suspect timeouts are short.
-    pub(super) urgent: BTreeSet<Location>,
+    urgent: BTreeSet<Location>,
     /// When locations are probed outside the schedule.
-    pub(super) probe_queue: Timers,
+    probe_queue: Timers,
     /// Locations known from `join`, `add` or `get_all` only, with the number of failed calls.
-    pub(super) candidates: BTreeMap<Location, u32>,
+    candidates: BTreeMap<Location, u32>,
     /// Legacy nodes whose last list had this node.
-    pub(super) listed_by: BTreeSet<Location>,
+    listed_by: BTreeSet<Location>,
     /// The configured peers, each with the location that the node there uses for itself, if it is
     /// another one. A peer is called for as long as this node runs, while it is not live.
-    pub(super) seeds: BTreeMap<Location, Option<Location>>,
+    seeds: BTreeMap<Location, Option<Location>>,
     /// Members that are still to be probed in this round.
-    pub(super) probe_round: Vec<Location>,
+    probe_round: Vec<Location>,
     /// Was the last scheduled probe one of the round, not of the successor?
-    pub(super) probed_round_robin: bool,
+    probed_round_robin: bool,
     /// The next gossip round; None while the node is cold.
-    pub(super) gossip_at: Option<Duration>,
+    gossip_at: Option<Duration>,
     /// Gossip exchanges in a row from which neither side learned.
-    pub(super) useless_exchanges: u32,
-    pub(super) probe_at: Duration,
-    pub(super) reconnect_at: Duration,
+    useless_exchanges: u32,
+    probe_at: Duration,
+    reconnect_at: Duration,
     /// When this node last started a push-pull because of different digests.
-    pub(super) last_push_pull: Option<Duration>,
+    last_push_pull: Option<Duration>,
     /// The end of the last pause of this process, or its start.
-    pub(super) running_since: Duration,
-    pub(super) leaving_since: Option<Duration>,
+    running_since: Duration,
+    leaving_since: Option<Duration>,
     /// Events that the driver has not taken yet.
-    pub(super) pending_events: Vec<Event>,
+    pending_events: Vec<Event>,
     /// A member has left since the driver asked.
-    pub(super) has_new_leaver: bool,
+    has_new_leaver: bool,
     /// Until when no rejected gossip of a sender is reported.
-    pub(super) reported: Timers,
+    reported: Timers,
 }
 
 impl Membership {
@@ -200,7 +211,7 @@ impl Membership {
     }
 
     /// Is no other member on the ring?
-    pub(super) fn is_alone(&self) -> bool {
+    fn is_alone(&self) -> bool {
         self.ring.iter().all(|member| *member == self.me)
     }
 }

@@ -94,47 +94,37 @@
 //! | file | content |
 //! |---|---|
 //! | `core` | [`Membership`]: the state of one node, and its construction |
-//! | `inputs`, `queries` | what the driver calls; what can be read |
-//! | `schedule` | when a node gossips, probes and reconnects |
-//! | `calls` | how calls are made, and what an `exchange` contains |
-//! | `merge`, `apply` | how received records are merged; what a changed record causes |
-//! | `failure_detector` | from a failed call to SUSPECT and DOWN |
-//! | `legacy` | nodes without `exchange` |
+//! | `core/inputs`, `core/queries` | what the driver calls; what can be read |
+//! | `core/schedule` | when a node gossips, probes and reconnects |
+//! | `core/calls` | how calls are made, and what an `exchange` contains |
+//! | `core/merge`, `core/apply` | how received records are merged; what a changed record causes |
+//! | `core/failure_detector` | from a failed call to SUSPECT and DOWN |
+//! | `core/legacy` | nodes without `exchange` |
 //! | `member`, `tags`, `table`, `gossip` | the record and its tags; all records of a node; the message |
-//! | `action`, `event`, `reports` | the outputs: calls to make, and events |
+//! | `action`, `event`, `core/reports` | the outputs: calls to make, and events |
 //! | `config` | all constants, with their units and reasons |
-//! | `timers`, `rng` | data structures |
+//! | `core/timers`, `rng` | data structures |
 
 mod action;
-mod apply;
-mod calls;
 pub mod config;
 mod core;
 mod event;
-mod failure_detector;
 pub mod gossip;
-mod inputs;
-mod legacy;
 mod member;
-mod merge;
-mod queries;
-mod reports;
 mod rng;
-mod schedule;
 mod table;
 pub mod tags;
-mod timers;
 
 #[doc(hidden)]
 pub use action::{Action, Failure, Outcome, Reply, Request, Token};
 pub use config::Config;
 #[doc(hidden)]
+pub use core::merge::networks_fit;
+#[doc(hidden)]
 pub use core::{Contact, Membership, Now};
 pub use event::{Event, EventKind, RejectReason};
 pub use gossip::Gossip;
 pub use member::{Member, Status};
-#[doc(hidden)]
-pub use merge::networks_fit;
 pub use rng::Rng;
 #[doc(hidden)]
 pub use table::{MemberTable, Merge};

@@ -12,13 +12,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::action::{Call, Failure, Purpose, Request};
-use super::config;
-use super::core::Membership;
-use super::event::EventKind;
-use super::member::{Member, Status};
-use super::tags::Tags;
+use super::Membership;
 use crate::location::Location;
+use crate::membership::action::{Call, Failure, Purpose, Request};
+use crate::membership::config;
+use crate::membership::event::EventKind;
+use crate::membership::member::{Member, Status};
+use crate::membership::tags::Tags;
 
 /// How long after a change of the ring, or a correction, the lists of legacy nodes are compared
 /// with it. The original takes that long to pass a change on.

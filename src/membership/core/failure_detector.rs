@@ -35,12 +35,12 @@
 
 use std::time::Duration;
 
-use super::action::{Call, Failure, Purpose, Request};
-use super::config;
-use super::core::{IndirectProbe, Membership};
-use super::event::EventKind;
-use super::member::{Member, Status};
+use super::{IndirectProbe, Membership};
 use crate::location::Location;
+use crate::membership::action::{Call, Failure, Purpose, Request};
+use crate::membership::config;
+use crate::membership::event::EventKind;
+use crate::membership::member::{Member, Status};
 
 /// The worst local health. 3: a member that does not reply is DOWN after four times the suspect
 /// timeout, which is 16 s.

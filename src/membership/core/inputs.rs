@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use super::action::{Action, Failure, Outcome, Purpose, Reply, Token};
-use super::config;
-use super::core::{Membership, Now};
-use super::event::EventKind;
-use super::member::Status;
+use super::{Membership, Now};
 use crate::location::Location;
+use crate::membership::action::{Action, Failure, Outcome, Purpose, Reply, Token};
+use crate::membership::config;
+use crate::membership::event::EventKind;
+use crate::membership::member::Status;
 
 impl Membership {
     /// Adds a seed: the node calls it until it is live, and again whenever it is not.

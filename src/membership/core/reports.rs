@@ -3,11 +3,11 @@
 use std::mem;
 use std::sync::Arc;
 
-use super::config;
-use super::core::Membership;
-use super::event::{Event, EventKind, RejectReason};
-use super::tags::Tags;
+use super::Membership;
 use crate::location::Location;
+use crate::membership::config;
+use crate::membership::event::{Event, EventKind, RejectReason};
+use crate::membership::tags::Tags;
 
 /// Senders whose last report is remembered. Further senders are not reported.
 const MAX_REPORTED_SENDERS: usize = 1_000;

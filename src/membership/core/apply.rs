@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::config;
-use super::core::Membership;
-use super::event::EventKind;
-use super::member::{Member, Status};
-use super::table::Merge;
+use super::Membership;
 use crate::location::Location;
+use crate::membership::config;
+use crate::membership::event::EventKind;
+use crate::membership::member::{Member, Status};
+use crate::membership::table::Merge;
 
 /// Nodes that call a DOWN member at once, on average, to find out whether its process has ended: in
 /// a network of that size or a smaller one all do. The others are told, or find out when they

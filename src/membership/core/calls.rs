@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use super::action::{Action, Call, Purpose, Request, Token};
-use super::config;
-use super::core::Membership;
-use super::gossip::Gossip;
-use super::member::{Member, Status};
+use super::Membership;
 use crate::location::Location;
+use crate::membership::action::{Action, Call, Purpose, Request, Token};
+use crate::membership::config;
+use crate::membership::gossip::Gossip;
+use crate::membership::member::{Member, Status};
 
 impl Membership {
     /// Calls `exchange` on `peer`, or `get_all` if it is a legacy node. False without a call: the

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::action::{Call, Failure, Purpose};
-use super::config;
-use super::core::{Contact, Membership, Now};
-use super::event::{EventKind, RejectReason};
-use super::gossip::Gossip;
-use super::member::{Member, Status};
-use super::table::Merge;
+use super::{Contact, Membership, Now};
 use crate::location::Location;
+use crate::membership::action::{Call, Failure, Purpose};
+use crate::membership::config;
+use crate::membership::event::{EventKind, RejectReason};
+use crate::membership::gossip::Gossip;
+use crate::membership::member::{Member, Status};
+use crate::membership::table::Merge;
 
 /// What the merge of one gossip changed.
 #[derive(Default)]

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::core::{Contact, Membership};
-use super::member::{Member, Status};
+use super::{Contact, Membership};
 use crate::location::Location;
+use crate::membership::member::{Member, Status};
 
 impl Membership {
     /// The location of this node.

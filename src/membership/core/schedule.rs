@@ -5,12 +5,12 @@ use std::iter;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use super::action::Purpose;
-use super::config;
-use super::core::Membership;
-use super::member::Status;
-use super::rng::Rng;
+use super::Membership;
 use crate::location::Location;
+use crate::membership::action::Purpose;
+use crate::membership::config;
+use crate::membership::member::Status;
+use crate::membership::rng::Rng;
 
 /// Seeds that a node calls at once while it knows no other member. 3: one of them is likely to
 /// run.
