@@ -57,7 +57,7 @@ pub enum Reply {
 pub enum Failure {
     /// The peer does not know the method: it is a legacy node.
     UnknownMethod,
-    /// The connection was refused: the process is gone, or a firewall rejects packets. The suspect
+    /// The connection was refused: the process has ended, or a firewall rejects packets. The suspect
     /// timeout is short.
     Refused,
     /// No reply within the timeout, no route to the host, or a reply that cannot be read. The

@@ -38,7 +38,7 @@ pub const MAX_RUMORS: usize = 256;
 /// change, digests differ all the time, and each exchange would send all records.
 pub const PUSH_PULL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval in which one missing seed, and perhaps one DOWN member, is called, so that a
+/// Interval in which one seed off the ring, and perhaps one DOWN member, is called, so that a
 /// healed partition merges. 2 s.
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 

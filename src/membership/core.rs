@@ -81,7 +81,7 @@ pub struct Membership {
     /// Locations whose records have changed recently, the newest last. An exchange has their
     /// current records.
     rumors: Vec<Location>,
-    /// This node has given up a record of its own that was too far ahead of the network's time.
+    /// This node has withdrawn a record of its own that was too far ahead of the network's time.
     was_ahead: bool,
     /// How slow this node seems itself; 0 is healthy (see `failure_detector`).
     local_health: u32,
@@ -101,9 +101,9 @@ pub struct Membership {
     cut_links: BTreeMap<Location, Location>,
     /// Members that are DOWN and may be running, each with the time since when: there is no proof
     /// that their processes have ended (see `failure_detector`).
-    silent: BTreeMap<Location, Duration>,
+    out_of_reach: BTreeMap<Location, Duration>,
     /// They are not forgotten without proof.
-    keeps_silent: bool,
+    keeps_out_of_reach: bool,
     /// Members that the layer above reported as unreachable: their suspect timeouts are short.
     urgent: BTreeSet<Location>,
     /// When locations are probed outside the schedule.
@@ -174,8 +174,8 @@ impl Membership {
             timers: Timers::default(),
             indirect_probes: BTreeMap::new(),
             cut_links: BTreeMap::new(),
-            silent: BTreeMap::new(),
-            keeps_silent: false,
+            out_of_reach: BTreeMap::new(),
+            keeps_out_of_reach: false,
             urgent: BTreeSet::new(),
             probe_queue: Timers::default(),
             candidates: BTreeMap::new(),

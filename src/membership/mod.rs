@@ -17,6 +17,18 @@
 //! The **digest** is the sum of the hashes of all live records: equal digests mean equal live
 //! members. The **ring** contains the live members and, for some seconds, those in grace.
 //!
+//! # Words for absence
+//!
+//! | word | meaning | other name in interfaces |
+//! |---|---|---|
+//! | left | The member said itself that it goes. | |
+//! | down | It did not reply, and did not refute the suspicion. It is out of reach, or has ended. | |
+//! | out of reach | It is down, and may be running on the other side of a split. | `silent` |
+//! | ended | There is proof that its process runs no more (`core/failure_detector`). | `exited` |
+//! | gone | It takes no part any more: it has left, is down, or was dropped by the members or an operator. | `gave_up` |
+//! | isolated | Of this node only: it has heard no member for two seconds. | |
+//! | missing | A store that starts again from its disks waits for this member. | |
+//!
 //! # How a node joins
 //!
 //! 1. The new node writes itself ALIVE with the current time in milliseconds as incarnation. It
@@ -35,7 +47,7 @@
 //!
 //! 1. Each node probes two members a second: its successor in sorted order, and the next one of
 //!    a shuffled round (SWIM: Das, Gupta and Motivala, 2002). So some call fails within a
-//!    second. Either the connection is *refused*: most likely the process is gone. Or there is
+//!    second. Either the connection is *refused*: most likely the process has ended. Or there is
 //!    *no reply* for half a second.
 //! 2. The caller sends `ping_req` to three other members, which probe the failed one. One
 //!    success ends the indirect probe, and so does a message from the member itself.
@@ -53,9 +65,7 @@
 //!
 //! If a helper reaches the member in step 2, only the link to it is cut
 //! ([`cut_links`](Membership::cut_links)): the layer above calls it by way of the helper, and it is
-//! probed every second. A DOWN member is [`silent`](Membership::silent) until there is proof that its
-//! process has ended: it may be running on the other side of a split. `failure_detector` tells what
-//! proves that; a refused connection does not.
+//! probed every second.
 //!
 //! The driver reports failed calls of the layer above
 //! ([`report_unreachable`](Membership::report_unreachable)). The member is then probed at once
@@ -86,7 +96,7 @@
 //! - 4 KiB of tags at a member. All records must fit a message: some 4,000 with so many tags.
 //! - There is no authentication here: records of any node that can connect are merged.
 //! - A group of nodes cannot find the others if every node that it ever knew is gone for good.
-//! - A silent crash of one of two nodes looks like a partition, and each side of a partition sees
+//! - The crash of one of two hosts looks like a partition, and each side of a partition sees
 //!   the others as crashed. All sides continue, and merge when they meet.
 //!
 //! # Map

@@ -218,7 +218,7 @@ impl Node {
     /// must not take processes that a firewall separates from it for ended ones.
     pub(crate) fn require_proof(&self) {
         if !self.shared.requires_proof.swap(true, Relaxed) {
-            self.decide(|membership, _| membership.keep_silent_members());
+            self.decide(|membership, _| membership.keep_out_of_reach());
         }
     }
 
@@ -233,7 +233,7 @@ impl Node {
     pub(crate) fn silent(&self) -> Vec<(Location, Duration)> {
         let now = self.shared.now().monotonic;
         self.read(|membership| {
-            let silent = membership.silent();
+            let silent = membership.out_of_reach();
             silent
                 .map(|(location, since)| (location.clone(), now.saturating_sub(since)))
                 .collect()
@@ -250,7 +250,8 @@ impl Node {
     pub(crate) fn ended(&self) -> Vec<(Location, i64)> {
         self.read(|membership| {
             let down = membership.members().filter(|it| it.status == Status::Down);
-            let ended = down.filter(|it| membership.silent().all(|(at, _)| *at != it.location));
+            let ended =
+                down.filter(|it| membership.out_of_reach().all(|(at, _)| *at != it.location));
             ended
                 .map(|it| (it.location.clone(), it.generation))
                 .collect()

@@ -221,7 +221,7 @@ impl Shared {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
             let live = state.membership.live();
             let live = live.map(|(location, generation)| (location.clone(), generation));
-            let (live, silent) = (live.collect(), state.membership.silent().count());
+            let (live, silent) = (live.collect(), state.membership.out_of_reach().count());
             let all = state.membership.members();
             let all = all.map(|member| (member.location.clone(), member.generation));
             let all: BTreeMap<Location, i64> = all.collect();

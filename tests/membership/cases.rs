@@ -202,9 +202,9 @@ fn a_cut_link_ends_with_the_member() {
     assert!(cut_links(&simulator, 1).is_empty());
 }
 
-fn silent(simulator: &Simulator, at: Id) -> Vec<Location> {
+fn out_of_reach(simulator: &Simulator, at: Id) -> Vec<Location> {
     let node = simulator.node(at).expect("a node runs");
-    node.silent()
+    node.out_of_reach()
         .map(|(location, _)| location.clone())
         .collect()
 }
@@ -216,7 +216,7 @@ fn a_member_is_silent_until_one_node_has_proof_that_its_process_has_ended() {
     simulator.run(seconds(60));
     for id in [0, 1, 3, 4] {
         let refused = "a refused connection is no proof";
-        assert_eq!(silent(&simulator, id), [location(2)], "{refused}");
+        assert_eq!(out_of_reach(&simulator, id), [location(2)], "{refused}");
     }
     simulator.prove_end(0, 2);
     simulator.run(seconds(5));
@@ -225,7 +225,7 @@ fn a_member_is_silent_until_one_node_has_proof_that_its_process_has_ended() {
     simulator.run(seconds(5));
     for id in [0, 1, 3, 4, newcomer] {
         assert_eq!(status(&simulator, id, 2), Some(Status::Down));
-        assert!(silent(&simulator, id).is_empty(), "host {id} is told");
+        assert!(out_of_reach(&simulator, id).is_empty(), "host {id} is told");
     }
 }
 
@@ -242,13 +242,16 @@ fn a_silent_member_is_not_forgotten_by_a_node_that_must_keep_it() {
     }
     agree_within(&mut simulator, seconds(3));
     simulator.step(0, |node, _| {
-        node.keep_silent_members();
+        node.keep_out_of_reach();
         Vec::new()
     });
     simulator.network.partition(vec![0, 0, 1, 1]);
     simulator.run(seconds(120));
-    assert_eq!(silent(&simulator, 0), [location(2), location(3)]);
-    assert!(silent(&simulator, 1).is_empty(), "it has forgotten them");
+    assert_eq!(out_of_reach(&simulator, 0), [location(2), location(3)]);
+    assert!(
+        out_of_reach(&simulator, 1).is_empty(),
+        "it has forgotten them"
+    );
 }
 
 #[test]
@@ -265,7 +268,7 @@ fn a_member_that_never_returns_is_forgotten_although_the_others_restart_all_the_
     agree_within(&mut simulator, seconds(3));
     simulator.hang(3);
     simulator.run(seconds(20));
-    assert_eq!(silent(&simulator, 1), [location(3)]);
+    assert_eq!(out_of_reach(&simulator, 1), [location(3)]);
     for round in 0..12 {
         let id = round % 3;
         simulator.kill(id, true);
@@ -273,7 +276,11 @@ fn a_member_that_never_returns_is_forgotten_although_the_others_restart_all_the_
         simulator.start(id, vec![location((id + 1) % 3)]);
         simulator.run(seconds(9));
         let is_over = round >= 10;
-        assert_eq!(silent(&simulator, id).is_empty(), is_over, "round {round}");
+        assert_eq!(
+            out_of_reach(&simulator, id).is_empty(),
+            is_over,
+            "round {round}"
+        );
     }
 }
 
@@ -294,22 +301,22 @@ fn a_silent_member_that_returns_or_is_declared_gone_is_none_any_more() {
     let mut simulator = network(3, 4, 4);
     simulator.network.partition(vec![0, 0, 1, 0]);
     simulator.run(seconds(20));
-    assert_eq!(silent(&simulator, 0), [location(2)]);
+    assert_eq!(out_of_reach(&simulator, 0), [location(2)]);
     let (mut node, now) = (simulator.node(0).unwrap().clone(), simulator.now(0));
     assert!(!node.declare_gone(now, &location(1)), "it is not down");
     assert!(node.declare_gone(now, &location(2)));
-    assert_eq!(node.silent().count(), 0);
+    assert_eq!(node.out_of_reach().count(), 0);
     assert!(!node.declare_gone(now, &location(2)), "it is gone already");
     assert!(
         node.members().all(|member| member.location != location(2)),
         "no joiner learns of it"
     );
     // The minority of one has two silent members.
-    assert_eq!(silent(&simulator, 2), [location(0), location(1)]);
+    assert_eq!(out_of_reach(&simulator, 2), [location(0), location(1)]);
     simulator.network.heal();
     agree_within(&mut simulator, seconds(10));
     simulator.run(seconds(1));
-    assert!((0..3).all(|id| silent(&simulator, id).is_empty()));
+    assert!((0..3).all(|id| out_of_reach(&simulator, id).is_empty()));
 }
 
 #[test]

@@ -51,7 +51,7 @@ impl Membership {
 
     fn on_change(&mut self, before: Option<&Member>, member: &Member) {
         let (location, now) = (&member.location, self.now.monotonic);
-        self.silent.remove(location);
+        self.out_of_reach.remove(location);
         self.timers.cancel(location);
         let suspect_since = self.suspect_since.remove(location);
         match member.status {
@@ -107,7 +107,7 @@ impl Membership {
             self.keep_record(location, self.config.down_retention);
         }
         if !member.is_legacy() {
-            self.silent.insert(location.clone(), now);
+            self.out_of_reach.insert(location.clone(), now);
             if self.rng.is_chosen(PROVERS, self.ring.len()) {
                 self.probe_soon(location);
             }
@@ -156,9 +156,9 @@ impl Membership {
         }
     }
 
-    /// Is this member silent, and must not be forgotten?
+    /// Is this member out of reach, and must not be forgotten?
     fn must_keep(&self, location: &Location) -> bool {
-        self.keeps_silent && self.silent.contains_key(location)
+        self.keeps_out_of_reach && self.out_of_reach.contains_key(location)
     }
 
     /// In what time the record of a member that is off the ring is forgotten.
@@ -188,7 +188,7 @@ impl Membership {
     pub(super) fn forget(&mut self, location: &Location) {
         self.remove_from_ring(location, EventKind::Down);
         self.timers.cancel(location);
-        self.silent.remove(location);
+        self.out_of_reach.remove(location);
         self.listed_by.remove(location);
         self.table.forget(location);
     }

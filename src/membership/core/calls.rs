@@ -137,7 +137,7 @@ impl Membership {
             .iter()
             .filter(is_down)
             .map(|member| &member.location);
-        let ended = down.filter(|location| !self.silent.contains_key(*location));
+        let ended = down.filter(|location| !self.out_of_reach.contains_key(*location));
         Gossip {
             ended: ended.cloned().collect(),
             forget_in: forget_in.collect(),

@@ -14,7 +14,7 @@
 //!
 //! # What proves that a process has ended
 //!
-//! A DOWN member is *silent* until there is proof that its process has ended. A silent member may be
+//! A DOWN member is *out of reach* until there is proof that its process has ended. It may be
 //! running on the other side of a split: it counts for a quorum, and what it holds may exist. Proof
 //! is:
 //!
@@ -113,13 +113,13 @@ impl Membership {
         }
     }
 
-    /// There is proof that the process of this member has ended. Returns whether it was silent.
+    /// There is proof that the process of this member has ended. Returns whether it was out of reach.
     pub(super) fn on_proof(&mut self, location: &Location) -> bool {
-        let was_silent = self.silent.remove(location).is_some();
-        if was_silent {
+        let was_out_of_reach = self.out_of_reach.remove(location).is_some();
+        if was_out_of_reach {
             self.push_event(location, EventKind::Exited);
         }
-        was_silent
+        was_out_of_reach
     }
 
     /// Sends `ping_req` about a member to which a call failed. Does nothing if the member has sent

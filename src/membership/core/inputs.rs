@@ -117,7 +117,7 @@ impl Membership {
     }
 
     /// The kernel of this host says that the process of that generation has ended. If the member is
-    /// silent, it is not any more, and the others are told.
+    /// out of reach, it is not any more, and the others are told.
     pub fn process_ended(&mut self, now: Now, location: &Location, generation: i64) {
         self.advance_to(now);
         let record = self.table.get(location);
@@ -127,22 +127,22 @@ impl Membership {
         }
     }
 
-    /// From now on a silent member is not forgotten after a while: only proof ends its silence. Where
+    /// From now on a member out of reach is not forgotten until there is proof of its end. Where
     /// a split stops the layer above, a smaller side would take itself for all members otherwise.
-    pub fn keep_silent_members(&mut self) {
-        self.keeps_silent = true;
+    pub fn keep_out_of_reach(&mut self) {
+        self.keeps_out_of_reach = true;
     }
 
-    /// An operator declares a silent member gone: its process has ended, or will never return. Its
-    /// record is dropped. False if the member is not silent.
+    /// An operator declares a member out of reach gone: its process has ended, or will never return. Its
+    /// record is dropped. False if the member is not out of reach.
     pub fn declare_gone(&mut self, now: Now, location: &Location) -> bool {
         self.advance_to(now);
-        let is_silent = self.silent.contains_key(location);
-        if is_silent {
+        let is_out_of_reach = self.out_of_reach.contains_key(location);
+        if is_out_of_reach {
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
         }
-        is_silent
+        is_out_of_reach
     }
 
     /// Writes LEFT, which spreads as other rumors do, and at once. The node continues to reply and

@@ -101,7 +101,7 @@ impl Membership {
         } else if self.listed_by.remove(peer) {
             self.note_legacy_restart(peer);
         }
-        self.add_missing_to_legacy(peer, &listed);
+        self.add_unlisted_to_legacy(peer, &listed);
         for location in listed {
             match self.status_of(location) {
                 Some(Status::Down | Status::Left) if !self.ring.contains(location) => {
@@ -166,17 +166,17 @@ impl Membership {
     }
 
     /// Sends an `add` for each member that a legacy node does not list.
-    fn add_missing_to_legacy(&mut self, peer: &Location, listed: &BTreeSet<&Location>) {
-        let missing = self
+    fn add_unlisted_to_legacy(&mut self, peer: &Location, listed: &BTreeSet<&Location>) {
+        let unlisted = self
             .ring
             .iter()
             .filter(|l| !listed.contains(l) && *l != peer);
         // As many as calls are allowed; the next probe sends the rest.
-        let missing: Vec<Location> = missing.take(config::MAX_CALLS).cloned().collect();
-        if !missing.is_empty() {
+        let unlisted: Vec<Location> = unlisted.take(config::MAX_CALLS).cloned().collect();
+        if !unlisted.is_empty() {
             self.probe_later(peer, COMPARE_AFTER);
         }
-        for location in missing {
+        for location in unlisted {
             if !self.can_call() {
                 return;
             }

@@ -200,7 +200,7 @@ impl Membership {
         }
         if received.supersedes(&own) || own.was_declared_down(received) {
             // Twice the limit of other records: a record that others accept must be refutable.
-            // Not one that this node has given up: the others drop it too, and would reject the refutation.
+            // Not one that this node has withdrawn: the others drop it too, and would reject the refutation.
             if received.incarnation > self.max_incarnation(if self.was_ahead { 1 } else { 2 }) {
                 return Err(RejectReason::ClockSkew);
             }

@@ -69,8 +69,8 @@ impl Membership {
 
     /// The DOWN members that may be running, on the other side of a split: each with the time since
     /// when it is DOWN here, by this node's monotonic clock.
-    pub fn silent(&self) -> impl Iterator<Item = (&Location, Duration)> {
-        self.silent
+    pub fn out_of_reach(&self) -> impl Iterator<Item = (&Location, Duration)> {
+        self.out_of_reach
             .iter()
             .map(|(location, since)| (location, *since))
     }

@@ -87,7 +87,7 @@ impl Membership {
         }
     }
 
-    /// Calls missing seeds, and perhaps a DOWN member, if a reconnect is due.
+    /// Calls seeds that are not members, and perhaps a DOWN member, if a reconnect is due.
     pub(super) fn reconnect(&mut self) {
         if self.reconnect_at > self.now.monotonic {
             return;
@@ -98,7 +98,7 @@ impl Membership {
             (config::RECONNECT_INTERVAL, 1)
         };
         self.reconnect_at = self.now.monotonic + self.jitter(interval);
-        for seed in self.sample_missing_seeds(fanout) {
+        for seed in self.sample_seeds_off_ring(fanout) {
             self.exchange_with(&seed, Purpose::Probe);
         }
         for peer in [self.down_predecessors(), self.sample_down()].concat() {
@@ -142,12 +142,12 @@ impl Membership {
     }
 
     /// Up to `limit` random seeds that are not on the ring.
-    fn sample_missing_seeds(&mut self, limit: usize) -> Vec<Location> {
+    fn sample_seeds_off_ring(&mut self, limit: usize) -> Vec<Location> {
         let is_present = |location: &Location| *location == self.me || self.ring.contains(location);
-        let missing = self.seeds.iter().filter(|(seed, advertised)| {
+        let off_ring = self.seeds.iter().filter(|(seed, advertised)| {
             !is_present(seed) && !advertised.as_ref().is_some_and(is_present)
         });
-        let locations = missing.map(|(seed, _)| seed.clone());
+        let locations = off_ring.map(|(seed, _)| seed.clone());
         self.rng.sample(locations.collect(), limit)
     }
 

@@ -206,12 +206,12 @@ mod tests {
             agreements(&status(false, &[1, 2, 4], true)),
             [Agrees, Differs, Differs, Agrees, Gone]
         );
-        let silent = status(true, &[1, 2, 3, 4], false);
+        let unanswered = status(true, &[1, 2, 3, 4], false);
         assert_eq!(
-            agreements(&silent),
+            agreements(&unanswered),
             [Agrees, Agrees, Agrees, NoAnswer, Gone]
         );
-        assert!(!silent.is_agreed());
+        assert!(!unanswered.is_agreed());
     }
 
     #[test]

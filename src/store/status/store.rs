@@ -135,7 +135,7 @@ impl StoreStatus {
         self.is_settled() && self.silent().is_empty()
     }
 
-    /// The members that are down and may be running on the other side of a split.
+    /// The members that are out of reach: down, and perhaps running on the other side of a split.
     pub fn silent(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.silent);
         self.nodes.iter().flat_map(names).collect()

@@ -67,7 +67,7 @@ impl Invariants {
         self.check_table(id, node);
         self.check_ring(id, node, events);
         check_limits(simulator, id, node);
-        check_silent(simulator, node);
+        check_out_of_reach(simulator, node);
         for removed in removed_as_down(events) {
             self.check_removal(simulator, id, removed);
         }
@@ -172,8 +172,8 @@ impl Invariants {
 }
 
 /// No process that runs is taken for ended.
-fn check_silent(simulator: &Simulator, node: &Membership) {
-    let silent: BTreeSet<&Location> = node.silent().map(|(location, _)| location).collect();
+fn check_out_of_reach(simulator: &Simulator, node: &Membership) {
+    let silent: BTreeSet<&Location> = node.out_of_reach().map(|(location, _)| location).collect();
     let down = node
         .members()
         .filter(|m| m.status == Status::Down && !m.is_legacy());

@@ -67,9 +67,9 @@ impl StoreStatus {
     pub fn verdict(&self) -> String {
         let without_reply = self.store_nodes().filter(|node| node.stats.is_none());
         let (without_reply, all) = (without_reply.count(), self.nodes.len());
-        let silent = self.silent();
-        if !silent.is_empty() {
-            return self.split(silent.len());
+        let out_of_reach = self.silent();
+        if !out_of_reach.is_empty() {
+            return self.split(out_of_reach.len());
         }
         if without_reply > 0 {
             let all = counted(all, "node");
@@ -112,7 +112,7 @@ impl StoreStatus {
         }
     }
 
-    fn split(&self, silent: usize) -> String {
+    fn split(&self, out_of_reach: usize) -> String {
         let longest = self.stats().filter_map(|stats| stats.silent_for).max();
         let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
         let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
@@ -122,8 +122,8 @@ impl StoreStatus {
         } else {
             ""
         };
-        let all = self.store_nodes().count() + silent;
-        format!("split: {silent} of {all} members out of reach since {since}{stopped}")
+        let all = self.store_nodes().count() + out_of_reach;
+        format!("split: {out_of_reach} of {all} members out of reach since {since}{stopped}")
     }
 }
 
@@ -286,7 +286,7 @@ mod tests {
         }
     }
 
-    fn silent(port: u16, is_legacy: bool) -> NodeStatus {
+    fn without_stats(port: u16, is_legacy: bool) -> NodeStatus {
         NodeStatus {
             stats: None,
             is_legacy,
@@ -313,13 +313,13 @@ mod tests {
         assert!(settled.is_safe());
         let copying = status(vec![node(1, SETTLED, 200), node(2, DRAINED, 50)]);
         assert_eq!(copying.verdict(), "rebalancing: 250 of 400 keys, 20/s");
-        let with_legacy = status(vec![node(1, SETTLED, 100), silent(2, true)]);
+        let with_legacy = status(vec![node(1, SETTLED, 100), without_stats(2, true)]);
         let alone = "settled, but 1 of 2 copies: the next death loses keys";
         assert_eq!(with_legacy.verdict(), alone);
         assert!(with_legacy.is_settled() && !with_legacy.is_safe());
-        let silent = status(vec![node(1, SETTLED, 200), silent(2, false)]);
-        assert_eq!(silent.verdict(), "degraded: no answer from 1 of 2 nodes");
-        assert!(!silent.is_settled());
+        let degraded = status(vec![node(1, SETTLED, 200), without_stats(2, false)]);
+        assert_eq!(degraded.verdict(), "degraded: no answer from 1 of 2 nodes");
+        assert!(!degraded.is_settled());
     }
 
     #[test]
@@ -363,8 +363,8 @@ mod tests {
     fn the_table_has_the_states_and_the_closed_connections() {
         let nodes = vec![
             node(1, Phase::DRAINED, 50),
-            silent(2, true),
-            silent(3, false),
+            without_stats(2, true),
+            without_stats(3, false),
         ];
         let table = status(nodes).table();
         let lines: Vec<&str> = table.lines().collect();
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn the_json_has_null_for_what_is_unknown() {
-        let json = status(vec![node(1, Phase::SETTLED, 200), silent(2, false)]).json();
+        let json = status(vec![node(1, Phase::SETTLED, 200), without_stats(2, false)]).json();
         let (known, unknown) = (&json["nodes"][0], &json["nodes"][1]);
         assert_eq!(
             (&known["primary_keys"], &known["keys"]),
