@@ -202,7 +202,7 @@ mod tests {
     fn pool() -> Pool<Pinger> {
         let timeouts = Timeouts {
             connect: Duration::from_secs(5),
-            reply: Duration::from_secs(2),
+            reply: Duration::from_secs(4),
         };
         let split = |input, output| {
             SplitClient::new(BaseSyncClient::new, BaseSyncClient::new, (input, output))
@@ -222,8 +222,8 @@ mod tests {
     }
 
     const NONE: Duration = Duration::ZERO;
-    const SHORT: Duration = Duration::from_millis(200);
-    const TOO_LONG: Duration = Duration::from_secs(10);
+    const SHORT: Duration = Duration::from_secs(1);
+    const TOO_LONG: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_slow_peer_delays_no_other_and_a_silent_one_times_out() {

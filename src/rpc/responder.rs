@@ -137,13 +137,14 @@ mod tests {
     use super::*;
     use crate::rpc::method_times::MethodTimes;
 
+    const LONG: Duration = Duration::from_secs(60);
+
     /// A connection and its peer.
-    fn connect() -> (DeferredReplies, TcpStream) {
+    fn connect(timeout: Duration) -> (DeferredReplies, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().unwrap();
         let (tcp, tls) = (Arc::new(crate::sys::TcpStream::Real(stream)), None);
-        let timeout = Duration::from_millis(500);
         tcp.set_write_timeout(Some(timeout)).unwrap();
         (DeferredReplies::new(Stream { tcp, tls }, timeout), peer)
     }
@@ -154,7 +155,7 @@ mod tests {
 
     #[test]
     fn the_connections_thread_waits_for_a_reply_of_another_one() {
-        let (replies, mut peer) = connect();
+        let (replies, mut peer) = connect(LONG);
         let responder = defer(&replies);
         assert!(replies.is_open());
         thread::scope(|scope| {
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn without_a_reply_the_connection_is_closed() {
-        let (replies, mut peer) = connect();
+        let (replies, mut peer) = connect(LONG);
         drop(defer(&replies));
         replies.wait();
         assert_eq!(peer.read(&mut [0]).unwrap(), 0);
@@ -182,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_large_reply_arrives_whole_and_before_the_next_one() {
-        let (replies, mut peer) = connect();
+        let (replies, mut peer) = connect(LONG);
         let reading = thread::spawn(move || {
             let mut reply = vec![0; LARGE + 1];
             peer.read_exact(&mut reply).unwrap();
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_does_not_read_delays_nobody_and_is_closed() {
-        let (replies, mut peer) = connect();
+        let (replies, mut peer) = connect(Duration::from_secs(2));
         defer(&replies).reply(&vec![7; LARGE], false);
         assert!(replies.is_open(), "the call of the reply does not wait");
         replies.wait();

@@ -220,7 +220,7 @@ fn every_call_ends_however_many_threads_send_to_however_many_peers() {
 
 #[test]
 fn a_call_that_panics_leaves_no_caller_waiting() {
-    let batcher = Batcher::new(1, |_: &Location, items: &[u32], _: &dyn Fn()| match items {
+    let batcher = Batcher::of(LONG, 1, |_, items: &[u32], _| match items {
         [13] => panic!("as this test wants it"),
         _ => items.to_vec(),
     });
