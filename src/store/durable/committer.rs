@@ -111,6 +111,8 @@ struct Queue {
     /// Somebody waits for a sync.
     must_sync: bool,
     is_closed: bool,
+    /// The thread has ended: what is not on disk never will be.
+    is_over: bool,
 }
 
 impl Disk {
@@ -252,7 +254,7 @@ impl Committer {
         is_waiting: impl Fn(&Queue) -> bool,
     ) -> bool {
         let mut looks = 0;
-        while is_waiting(queue) && self.failure.get().is_none() {
+        while is_waiting(queue) && !queue.is_over && self.failure.get().is_none() {
             let done = queue.done;
             let waited = self.committed.wait_for(queue, self.patience / LOOKS);
             looks = match queue.done == done {
@@ -308,7 +310,9 @@ impl Committer {
                 stats.sync_nanos += began.elapsed().as_nanos() as u64;
                 stats.syncs += 1;
             }
-            self.queue.lock().done = if is_over { Ticket::LAST } else { taken.last };
+            let mut queue = self.queue.lock();
+            (queue.done, queue.is_over) = (taken.last, is_over);
+            drop(queue);
             self.committed.notify_all();
         }
         Ok(())

@@ -176,3 +176,13 @@ fn with_an_interval_nobody_waits_for_a_sync_and_the_end_does() {
     disk.close();
     assert_eq!(engine.syncs.load(Relaxed), 2);
 }
+
+#[test]
+fn a_change_that_comes_after_the_end_is_not_acknowledged() {
+    let disk = disk(&Arc::default(), SyncMode::Always, 0);
+    let before = disk.append([change("key", 1)]);
+    disk.close();
+    assert!(disk.wait(before));
+    assert!(!disk.wait(disk.append([change("key", 2)])));
+    assert_eq!(disk.failure(), None);
+}
