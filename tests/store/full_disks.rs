@@ -31,11 +31,17 @@ struct SmallDisk {
 impl SmallDisk {
     /// None, with a word, if that is not permitted.
     fn new(mebibytes: usize) -> Option<SmallDisk> {
+        SmallDisk::prepared(mebibytes, "true")
+    }
+
+    /// The same, after these commands have run in it.
+    fn prepared(mebibytes: usize, commands: &str) -> Option<SmallDisk> {
         let mount = tempfile::tempdir().unwrap();
         let at = mount.path().display();
         let script = format!(
             "exec unshare --mount sh -c \
-             'mount -t tmpfs -o size={mebibytes}m tmpfs {at} && echo ready >&2 && exec sleep 900'"
+             'mount -t tmpfs -o size={mebibytes}m tmpfs {at} && cd {at} && {commands} && \
+             echo ready >&2 && exec sleep 900'"
         );
         let mut command = Command::new("sh");
         command.args(["-c", &script]);
@@ -234,4 +240,25 @@ fn the_engine_goes_on_after_its_journal_or_its_worker_has_found_no_room() {
         open().load(&|_| *rows.lock() += 1).unwrap();
         assert_eq!(rows.into_inner(), 3);
     }
+}
+
+/// A thin volume takes a write, and finds no room for it at the sync.
+#[test]
+fn a_sync_fails_after_one_of_the_worker_has_failed() {
+    let volume = "mkfs.ext4 -q -b 4096 -N 64 -O ^has_journal image 24M && mkdir volume && \
+                  mount -o loop,errors=continue image volume";
+    let Some(disk) = SmallDisk::prepared(32, volume) else {
+        return;
+    };
+    let engine = Fjall::open(&disk.path.join("volume/rows"), SyncMode::Always, 1_000).unwrap();
+    let journal = File::open(disk.path.join("volume/rows/0.jnl")).unwrap();
+    disk.fill(0);
+    let (version, value) = (1, Some(large(0).into()));
+    let change = Change::write(Key::new(b"key"), &Entry { version, value }, None);
+    engine.append(vec![change]).unwrap();
+    // The worker syncs before it flushes. If it comes later, this test's sync is the first to fail.
+    std::thread::sleep(Duration::from_secs(1));
+    assert!(journal.sync_data().is_err(), "the batch is lost");
+    disk.make_room();
+    assert!(engine.sync().is_err());
 }

@@ -23,6 +23,7 @@ use std::path::Path;
 use log::warn;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use super::journal::journals;
 use crate::plural::counted;
 
 /// The directory of the keyspaces.
@@ -84,30 +85,26 @@ impl SyncMark {
 /// A file is damaged, of another format, or cannot be read or cut.
 pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
     let version = database.join("version");
-    let is_created = check_version(&version)?;
-    let mut has_tables = false;
+    let mut lacking = (!check_version(&version)?).then_some(version);
+    let (mut has_tables, mut keyspaces) = (false, 0);
     if database.join(KEYSPACES).exists() {
         for keyspace in fs::read_dir(database.join(KEYSPACES))? {
-            has_tables |= check_keyspace(&keyspace?.path())?;
+            let keyspace = keyspace?.path();
+            has_tables |= check_keyspace(&keyspace)?;
+            keyspaces += usize::from(keyspace.join("current").exists());
         }
     }
-    let mut journals = Vec::new();
-    for file in fs::read_dir(database)? {
-        let path = file?.path();
-        let number = path
-            .file_name()
-            .and_then(|name| name.to_str()?.strip_suffix(".jnl"));
-        if let Some(number) = number.and_then(|number| number.parse::<u64>().ok()) {
-            journals.push((number, path));
-        }
-    }
-    if !is_created {
+    let journals = journals(database)?;
+    // Fjall would make these anew. It has a keyspace of its own beside that of the rows.
+    lacking = lacking.or((keyspaces < 2).then(|| database.join(KEYSPACES)));
+    lacking = lacking.or(journals.is_empty().then(|| database.join("*.jnl")));
+    if let Some(lacking) = lacking {
         let mut has_entries = has_tables;
         for (_, path) in &journals {
             has_entries |= !without_zeros(&fs::read(path)?).is_empty();
         }
         return if has_entries {
-            Err(damaged(&version))
+            Err(damaged(&lacking))
         } else {
             Ok(false)
         };
@@ -116,7 +113,6 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
         true => u64::MAX,
         false => SyncMark::read(database).unwrap_or(0),
     };
-    journals.sort();
     for (index, (_, path)) in journals.iter().enumerate() {
         // The others were synced when they were full.
         check_journal(path, synced, index + 1 == journals.len())?;
@@ -124,7 +120,7 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
     Ok(true)
 }
 
-fn damaged(file: &Path) -> io::Error {
+pub fn damaged(file: &Path) -> io::Error {
     io::Error::other(format!("{} is damaged or missing", file.display()))
 }
 

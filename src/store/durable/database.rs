@@ -6,7 +6,7 @@
 //! * One worker seals a full memtable, flushes it to a table, and then merges tables once. So without
 //!   writes nothing is merged, and a deletion frees nothing. While the worker merges, the memtable and
 //!   the journal grow without a limit.
-//! * A journal is removed at a flush, when it has 64 MB.
+//! * A journal is removed at a flush, when it has 64 MB. It is synced before the next one is begun.
 //! * A merge writes its output beside its input. Rows are ordered by md5, so the input may be all
 //!   tables. It is removed only when the next memtable is sealed.
 //! * After any error of the worker or the journal the database is *poisoned* until it is opened again.
@@ -61,7 +61,7 @@ pub(super) struct Database {
     /// Without one, changes stay in the journal and in memory, and take no further room.
     pub has_worker: bool,
     /// The batches that have found the memtable full. Held while a batch is appended, so that none is
-    /// split between two memtables.
+    /// split between two memtables; and while a scan begins, so that its tables are not removed.
     requests: Arc<Mutex<u32>>,
 }
 
@@ -114,10 +114,6 @@ impl Database {
         Ok(())
     }
 
-    pub fn sync(&self) -> Result<()> {
-        self.database.persist(PersistMode::SyncData)
-    }
-
     /// Fails if it is poisoned.
     pub fn check(&self) -> Result<()> {
         self.database.persist(PersistMode::Buffer)
@@ -145,6 +141,7 @@ impl Database {
 
     /// Removes the tables that have been merged. Fjall keeps them for snapshots, which are not used.
     pub fn remove_merged(&self) -> Result<()> {
+        let _no_scan_begins = self.requests.lock();
         let mut versions = self.rows.tree.get_version_history_lock();
         Ok(versions.maintenance(self.rows.path(), self.sequence())?)
     }
@@ -154,7 +151,10 @@ impl Database {
     pub fn merge_all(&self) -> Result<bool> {
         let tree = &self.rows.tree;
         let (stored, mut count, mut bytes) = (tree.approximate_len(), 0, 0);
-        for row in self.rows.iter() {
+        let beginning = self.requests.lock();
+        let rows = self.rows.iter();
+        drop(beginning);
+        for row in rows {
             let (key, row) = row.into_inner()?;
             bytes += (key.len() + row.len()) as u64 + ROW_OVERHEAD;
             count += 1;
@@ -183,7 +183,7 @@ impl Database {
         }
         let (tree, appending) = (&self.rows.tree, self.requests.lock());
         // A table must have nothing that the journal may lose.
-        self.sync()?;
+        self.database.persist(PersistMode::SyncData)?;
         tree.rotate_memtable();
         drop(appending);
         tree.flush(&tree.get_flush_lock(), self.sequence())?;

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 
+use super::damage::damaged;
 use super::engine::{Engine, Fjall, MEMTABLE, SyncMode};
 use crate::error::Error;
 use crate::location::Location;
@@ -73,6 +74,10 @@ impl Directory {
     /// written. Except for the last, nothing was changed.
     pub fn open(path: &Path, sync: SyncMode, network: Option<&str>) -> Result<Directory, Error> {
         Directory::open_with(path, sync, network, |rows, written| {
+            // The state is saved after the database was created, and tells the network that the rows are here.
+            if path.join(STATE).exists() && !rows.join("version").exists() {
+                return Err(damaged(&rows.join("version")));
+            }
             Ok(Arc::new(Fjall::open(rows, written, MEMTABLE)?.synced(sync)))
         })
     }
@@ -332,5 +337,33 @@ mod tests {
         assert_eq!(state.network, r#"a " b\"#);
         assert_eq!(read_state(&write_state(&state)), Ok(state));
         assert!(read_state(file.replace("a ", "a").as_bytes()).is_err());
+    }
+
+    #[test]
+    fn a_directory_that_has_lost_a_part_is_not_taken_for_an_empty_one() {
+        let opens_without = |part: &&str| {
+            let data = tempfile::tempdir().unwrap();
+            let open = || Directory::open(data.path(), SyncMode::Always, None);
+            let directory = open().unwrap();
+            let state = State {
+                network: "store/id".into(),
+                replicas: 1,
+                stops_on_split: false,
+                saved: Saved::default(),
+                sync: SyncMode::Always,
+            };
+            directory.save(&state).unwrap();
+            drop(directory);
+            fs::rename(data.path().join(part), data.path().join("lost")).unwrap();
+            !open().is_err_and(|e| e.to_string().contains("is damaged or missing"))
+        };
+        let mut parts = vec![
+            "rows",
+            "rows/0.jnl",
+            "rows/keyspaces/1",
+            "rows/keyspaces/1/current",
+        ];
+        parts.retain(opens_without);
+        assert!(parts.is_empty(), "it opens without {parts:?}");
     }
 }

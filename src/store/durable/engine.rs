@@ -19,6 +19,7 @@ use log::warn;
 use super::ballast::{Ballast, free_bytes};
 use super::damage::{self, SyncMark};
 use super::database::Database;
+use super::journal::Journal;
 use super::reclaimer::Reclaimer;
 use super::room::Room;
 use super::row::{Change, Stored, decode};
@@ -85,6 +86,8 @@ pub struct Fjall {
     mark: Option<SyncMark>,
     /// Held during each call. No request takes it.
     state: Mutex<State>,
+    /// Held during a sync. No request takes it.
+    journal: Mutex<Journal>,
 }
 
 #[derive(Default)]
@@ -119,6 +122,7 @@ impl Fjall {
             memtable,
             mark: None,
             state: Mutex::new(state),
+            journal: Mutex::new(Journal::open(path).map_err(failed("open", path))?),
         })
     }
 
@@ -199,15 +203,13 @@ impl Engine for Fjall {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let synced = self.attempt("sync", |state| {
+        let sequence = self.attempt("sync", |state| {
             let database = state.database()?;
-            match database.sync() {
-                // Nothing was tried. A sync that has failed is never repeated.
-                Err(fjall::Error::Poisoned) => Err(fjall::Error::Poisoned),
-                synced => Ok(synced.map(|()| database.sequence())),
-            }
-        });
-        let sequence = synced?.map_err(failed("sync", &self.path))?;
+            database.check().map(|()| database.sequence())
+        })?;
+        // Not an attempt: a sync that has failed is never repeated.
+        let synced = self.journal.lock().sync(&self.path);
+        synced.map_err(failed("sync", &self.path))?;
         if let Some(mark) = &self.mark {
             mark.advance(sequence);
         }
@@ -232,6 +234,8 @@ impl Engine for Fjall {
     }
 
     fn room(&self) -> io::Result<Room> {
+        let followed = self.journal.lock().follow(&self.path);
+        followed.map_err(failed("sync", &self.path))?;
         let room = self.attempt("write to", |state| self.look(state))?;
         let state = &mut *self.state.lock();
         match &state.database {

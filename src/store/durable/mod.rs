@@ -8,6 +8,7 @@
 //! * [`directory`]: who may use it, and the node's part in its network;
 //! * [`engine`]: what keeps the entries, and why it is fjall;
 //! * `database`: what is known of fjall's inner working;
+//! * `journal`: a sync that misses no error;
 //! * [`room`], `reclaimer`, `ballast`: what a full disk accepts, and how it gets room again;
 //! * `damage`: damage that fjall would pass over;
 //! * [`row`]: how an entry is written;
@@ -22,6 +23,7 @@ mod damage;
 mod database;
 pub mod directory;
 pub mod engine;
+mod journal;
 mod reclaimer;
 pub mod room;
 pub mod row;
