@@ -2,9 +2,10 @@
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client};
+use crate::disk::Health;
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{self, Host, ProcessId, ms, sleep};
+use crate::kernel::{self, Host, ProcessId, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 
@@ -119,10 +120,32 @@ fn of_two_attempts_in_one_batch_one_runs() {
     simulate(1, || {
         for host in Cluster::of(2, "").running() {
             let twice = write(host.into(), "key", Some(b"twice"), None);
-            let between = write(-i64::from(host), "key", Some(b"between"), None);
-            let [first, _, second] = attempt(host, [twice.clone(), between, twice]);
+            // The last write of a key goes in a batch of its own.
+            let last = write(-i64::from(host), "key", Some(b"last"), None);
+            let [first, second, _] = attempt(host, [twice.clone(), twice, last]);
             assert_eq!(first, second);
-            assert_eq!(client(host).get(b"key").unwrap().unwrap(), b"between");
+            assert_eq!(client(host).get(b"key").unwrap().unwrap(), b"last");
+        }
+    });
+}
+
+#[test]
+fn the_retry_of_a_write_does_not_overtake_the_last_one_of_its_call() {
+    simulate(2, || {
+        let (scene, [host]) = Scene::of("--data");
+        for round in 0..8 {
+            scene.set_disk(host, Health::Stalled);
+            scene.begin(&[host], Judge::put);
+            sleep(ms(150));
+            // Each fills a batch, and finds the key locked.
+            let large = |nth: u8| write(nth.into(), &scene.key, Some(&[nth; 300_000]), None);
+            let writes = [2 * round, 2 * round + 1].map(large);
+            let last = writes[1].value.clone();
+            scene.begin(&[host], move |_, _, _| attempt(host, writes));
+            sleep(ms(100) + up_to(300));
+            scene.set_disk(host, Health::Good);
+            scene.wait_for_calls();
+            assert!(client(host).get(scene.key.as_bytes()).unwrap() == last);
         }
     });
 }

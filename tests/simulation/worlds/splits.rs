@@ -270,6 +270,24 @@ fn a_network_starts_again_from_most_of_its_disks_or_by_force_from_one() {
 }
 
 #[test]
+fn a_forced_start_that_is_paused_declares_no_running_member_gone() {
+    simulate(2, || {
+        let (mut scene, [forced, other]) = Scene::of("--on-split stop --data");
+        scene.cut_power(forced);
+        scene.cut_power(other);
+        scene.start(other);
+        scene.start_with(forced, "--force-bootstrap");
+        sleep(ms(2_000));
+        scene.stop(forced);
+        sleep(ms(2_500));
+        scene.resume(forced);
+        sleep(ms(500));
+        assert!(!has_logged(forced, "what only that member holds is lost"));
+        scene.finish();
+    });
+}
+
+#[test]
 fn nodes_that_leave_as_soon_as_another_has_started_hand_the_network_over() {
     simulate_seeds(2, |seed| {
         let (mut cluster, judge) = (network(1, disks(seed)), Judge::default());
