@@ -16,6 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::batches::fitting;
 use crate::location::Location;
 use crate::sys::{Condvar, Instant, Mutex, mpsc, process, thread};
 
@@ -302,12 +303,9 @@ impl<Q: Item, A> Queue<Q, A> {
     fn take_batch(&mut self, max_size: usize) -> Option<(Vec<Q>, Vec<OnReply<A>>)> {
         self.busy_since = (!self.waiting.is_empty()).then(Instant::now);
         let (first, _) = self.waiting.front()?;
-        let mut size = 0;
-        let fits = |(item, _): &&(Q, OnReply<A>)| {
-            size += item.size();
-            size <= max_size && item.can_join(first)
-        };
-        let count = self.waiting.iter().take_while(fits).count().max(1);
+        let items = self.waiting.iter().map(|(item, _)| item);
+        let alike = items.take_while(|item| item.can_join(first));
+        let count = fitting(alike.map(Item::size), max_size).max(1);
         Some(self.waiting.drain(..count).unzip())
     }
 }
