@@ -27,7 +27,7 @@ pub(crate) struct Peers {
     pub owners: Arc<Pool<SplitStoreClient>>,
     /// For all other calls.
     calls: Pool<Client>,
-    /// Processes that did not reply lately: since when, and when last. Held briefly.
+    /// Processes without a reply to any call lately: since when, and when last. Held briefly.
     silences: Mutex<BTreeMap<NodeId, (Instant, Instant)>>,
 }
 
@@ -50,10 +50,10 @@ impl Peers {
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
         let result = self.calls.call(&peer.location, body);
-        if let Err(error) = &result
-            && error.is_unreachable()
-        {
-            self.on_unreachable(peer, error);
+        match &result {
+            Err(error) if error.is_unreachable() => self.on_unreachable(peer, error),
+            Err(_) => (),
+            Ok(_) => _ = self.silences.lock().remove(peer),
         }
         result
     }

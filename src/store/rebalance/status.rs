@@ -140,12 +140,14 @@ impl Rebalance {
     }
 
     /// The peers whose status this node waits for: those that have not reached its phase of
-    /// its placement, or have not confirmed what it needs.
+    /// its placement, or have not confirmed what it needs. Also those that leave: nothing else shows
+    /// that they still run while their pages are slow.
     pub fn lagging_peers(&self) -> Vec<NodeId> {
         let mut peers = self.peers();
         let lease = self.lease.as_ref();
         peers.retain(|node| {
             !self.has_reached(node, self.phase)
+                || self.members.leaving.contains(node)
                 || lease.is_some_and(|confirmed| !confirmed.contains(node))
                 || (!self.is_admitted && !self.confirmed_by.contains(node))
         });

@@ -80,12 +80,12 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
 #[test]
 fn all_owners_of_a_key_leave_at_once_and_wait_for_a_slow_handoff() {
     simulate_seeds(2, |seed| {
-        let (choice, stall) = [("continue", 2_000), ("stop", 7_000)][seed as usize % 2];
+        let choice = ["continue", "stop"][seed as usize % 2];
         let (scene, hosts) = Scene::of::<4>(&format!("--replicas 2 --on-split {choice}"));
         let (leave, stay) = hosts.split_at(2);
         scene.spoil(stay, leave, NO_PULLS);
         leave.iter().for_each(|host| scene.interrupt(*host));
-        sleep(ms(stall));
+        sleep(ms(7_000));
         assert!(scene.read(stay[0]).is_some());
         scene.heal();
         for host in leave {
