@@ -230,7 +230,7 @@ impl Node {
 
     /// The members that are down and may be running on the other side of a split: nobody knows
     /// that their processes have ended. Each with the time for which it has been down.
-    pub(crate) fn silent(&self) -> Vec<(Location, Duration)> {
+    pub(crate) fn out_of_reach(&self) -> Vec<(Location, Duration)> {
         let now = self.shared.now().monotonic;
         self.read(|membership| {
             let silent = membership.out_of_reach();

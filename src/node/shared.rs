@@ -322,7 +322,7 @@ impl Node {
     }
 
     /// How many members are down and may be running on the other side of a split?
-    pub(crate) fn silent_count(&self) -> usize {
+    pub(crate) fn out_of_reach_count(&self) -> usize {
         self.shared.view.load().silent
     }
 

@@ -19,7 +19,7 @@ use super::durable::directory::{Directory, State};
 use super::durable::row::{Change, Stored};
 use super::once::duplicates::Outcomes;
 use super::placement::{Key, Placement};
-use super::rebalance::{Absorb, DEFAULT_REPLICAS, LostKeys, Saved, Used};
+use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
 use super::splits::refusals::Refusals;
 use super::storage::Storage;
 use super::table::{STRIPES, Table};
@@ -104,11 +104,13 @@ impl Restart {
 
     /// Continues the network's time from the last one in the directory.
     fn resume_time(&self, directory: &Directory) {
-        let lives = directory
+        let processes = directory
             .state()
             .into_iter()
-            .flat_map(|state| &state.saved.lives);
-        let times = lives.map(|life| life.generation).chain(directory.used_at());
+            .flat_map(|state| &state.saved.processes);
+        let times = processes
+            .map(|process| process.generation)
+            .chain(directory.used_at());
         if let Some(last) = times.max() {
             self.view.node.resume_time(last, directory.skew());
         }
@@ -158,9 +160,9 @@ impl Restart {
     pub fn bootstrap(&self) {
         let me = self.view.routing().me().clone();
         let saved = Saved {
-            lives: vec![me.clone()],
+            processes: vec![me.clone()],
             placement: Some(Arc::new(Placement::new([me]))),
-            settlement: 0,
+            switch_number: 0,
         };
         if self.write_state(&saved) {
             let mut rebalance = self.view.rebalance();
@@ -180,25 +182,25 @@ impl Restart {
 
     /// Takes the steps of the rebalance that need the disk. Returns whether there was one.
     pub fn recover_step(&self) -> bool {
-        let (must_absorb, wanted) = {
+        let (must_reload, wanted) = {
             let rebalance = self.view.rebalance();
-            (rebalance.must_absorb().cloned(), rebalance.wanted_save())
+            (rebalance.must_reload().cloned(), rebalance.wanted_save())
         };
-        if must_absorb.is_some() {
-            self.outcomes.note_restore();
+        if must_reload.is_some() {
+            self.outcomes.on_restore();
         }
-        match (&must_absorb, &wanted) {
-            (Some(Absorb::All), _) => {
+        match (&must_reload, &wanted) {
+            (Some(Reload::All), _) => {
                 if let Some(recovered) = self.storage.recovered.swap(None) {
-                    self.storage.table.absorb(&recovered);
+                    self.storage.table.merge(&recovered);
                 }
                 let keys = counted(self.storage.table.keys(), "key");
                 info!("the network is restored from its disks: {keys} here");
-                self.view.rebalance().on_absorbed(false);
+                self.view.rebalance().on_reloaded(false);
             }
-            (Some(Absorb::Lost(keys)), _) => {
-                let found = self.absorb_lost(keys);
-                self.view.rebalance().on_absorbed(found > 0);
+            (Some(Reload::Lost(keys)), _) => {
+                let found = self.reload_lost(keys);
+                self.view.rebalance().on_reloaded(found > 0);
             }
             (None, Some(wanted)) => {
                 self.remove_unconfirmed(wanted);
@@ -212,18 +214,18 @@ impl Restart {
         true
     }
 
-    /// Notes on disk that this node is a member of a settled network. Not on the smaller side of a split:
+    /// Saves that this node is a member of a settled network. Not on the smaller side of a split:
     /// the others may forget what they delete.
-    pub fn note_use(&self) {
+    pub fn save_use(&self) {
         let is_smaller = self.refusals.is_smaller_side();
         if let Some(directory) = self.directory.as_ref().filter(|_| !is_smaller) {
-            directory.note_use(self.view.node.time());
-            directory.note_skew(self.view.node.host_skew());
+            directory.save_use(self.view.node.time());
+            directory.save_skew(self.view.node.host_skew());
         }
     }
 
     /// Takes those of the recovered keys into the table that the network has lost. Returns how many.
-    fn absorb_lost(&self, lost: &LostKeys) -> usize {
+    fn reload_lost(&self, lost: &LostKeys) -> usize {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return 0;
         };

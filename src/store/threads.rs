@@ -75,7 +75,7 @@ fn move_keys(store: &Store) {
     while !view.is_stopped() {
         let changes = view.changes();
         store.refusals.tell_missing(&mut told);
-        store.refusals.note_members(&view.routing());
+        store.refusals.remember_members(&view.routing());
         if store.restart.recover_step() {
             continue;
         }
@@ -84,7 +84,7 @@ fn move_keys(store: &Store) {
         drop(rebalance);
         if is_settled {
             store.puller.log_received();
-            store.restart.note_use();
+            store.restart.save_use();
             // A node without a directory, which copied from others with one.
             store.outcomes.confirm_recovered_writes();
             if !store.sweeper.sweep_if_due(&mut last_sweep) {
@@ -106,7 +106,7 @@ fn expire_values(store: &Store) {
         let next = store.expiry.expire_part(&cursor);
         let next = next.inspect_err(|why| debug!("{why}"));
         cursor = next.ok().flatten().unwrap_or_default();
-        store.coordinator.full_owners.refresh(&store.peers);
+        store.coordinator.full_disks.refresh(&store.peers);
         store.view.rest(EXPIRY_PAUSE);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) const NOT_PRIMARY: i64 = -1;
 pub(crate) const UNFINISHED: i64 = -2;
 
 /// How long a client's call is retried before it is refused. Longer than the time to declare
-/// a silent node down.
+/// a node that hangs down.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The deadline of a client's call that starts now.

@@ -15,7 +15,7 @@ use crate::store::types::{
 };
 use crate::sys::{Instant, Mutex};
 
-/// A leaving node that has not replied for so long has exited or hangs, and serves no more.
+/// A leaving node that has not replied for so long has ended or hangs, and serves no more.
 const LEAVER_SILENCE: Duration = Duration::from_secs(3);
 
 /// The pools of connections. Shared by threads.
@@ -70,13 +70,13 @@ impl Peers {
     /// A call did not reach that process.
     pub fn on_unreachable(&self, peer: &NodeId, error: &Error) {
         self.view.node.report_unreachable(&peer.location, error);
-        self.note_silence(peer, error.refuses_connections());
+        self.on_no_reply(peer, error.refuses_connections());
     }
 
     /// A process did not reply, or the connection `is_refused`. If it was leaving, the membership does not
-    /// watch it any more. It has said that it will exit: so it has if it refuses, or if it has been
-    /// silent for longer than a node serves without contact.
-    pub fn note_silence(&self, peer: &NodeId, is_refused: bool) {
+    /// watch it any more. It has said that it will exit: so it has if it refuses, or if it has not
+    /// replied for longer than a node serves without contact.
+    pub fn on_no_reply(&self, peer: &NodeId, is_refused: bool) {
         let is_over = {
             let now = Instant::now();
             let mut silences = self.silences.lock();
@@ -85,7 +85,7 @@ impl Peers {
             *last = now;
             now - *first >= LEAVER_SILENCE
         };
-        if (is_refused || is_over) && self.view.rebalance().mark_exited(peer) {
+        if (is_refused || is_over) && self.view.rebalance().mark_gone(peer) {
             self.close_connections(&peer.location);
         }
     }

@@ -162,8 +162,8 @@ impl View {
     }
 
     /// The members that are down and may be running.
-    pub fn silent_locations(&self) -> Vec<Location> {
-        let silent = self.node.silent().into_iter();
+    pub fn out_of_reach(&self) -> Vec<Location> {
+        let silent = self.node.out_of_reach().into_iter();
         silent.map(|(location, _)| location).collect()
     }
 

@@ -38,7 +38,7 @@ pub struct Stamp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
     /// Its process has ended. Its voter may return with its directory.
-    Exited,
+    Ended,
     /// Its process has ended, and its voter with it.
     Lost,
     /// An operator says that it never returns.
@@ -64,7 +64,7 @@ impl Seat {
     /// What follows from the end of its process.
     pub(super) fn fate_at_exit(&self) -> Fate {
         if self.is_durable {
-            Fate::Exited
+            Fate::Ended
         } else {
             Fate::Lost
         }

@@ -97,15 +97,15 @@ impl Plan<'_> {
             .iter()
             .filter(|report| report.unheard.contains(&seat.voter));
         let accusers: Vec<Voter> = accusers.map(|report| report.sender.voter).collect();
-        let is_silent = self
-            .current
-            .is_quorum(self.own.sender.voter, &accusers, &self.own.fates);
+        let is_out_of_reach =
+            self.current
+                .is_quorum(self.own.sender.voter, &accusers, &self.own.fates);
         // A network that is shut down keeps its seats: any majority of them can start it again.
         let is_shut_down = self.reports.iter().all(|report| report.sender.is_leaving);
         let has_ended = self
             .fate(seat)
-            .is_some_and(|fate| fate > Fate::Exited || !is_shut_down);
-        (!is_silent && !has_ended).then(|| Seat {
+            .is_some_and(|fate| fate > Fate::Ended || !is_shut_down);
+        (!is_out_of_reach && !has_ended).then(|| Seat {
             is_leaving: seat.is_leaving || wanted.is_some_and(|it| it.is_leaving),
             ..seat.clone()
         })

@@ -111,7 +111,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         vote: Some(to_vote(&report.synod)),
         vote_counts: Some(report.vote_counts),
         unheard: Some(report.unheard.iter().map(|voter| *voter as i64).collect()),
-        exited: with(Fate::Exited),
+        exited: with(Fate::Ended),
         lost: with(Fate::Lost),
         declared: with(Fate::Declared),
         served: Some(report.served.iter().map(Into::into).collect()),
@@ -130,7 +130,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         })
     };
     let fates = [
-        with(report.exited, Fate::Exited)?,
+        with(report.exited, Fate::Ended)?,
         with(report.lost, Fate::Lost)?,
         with(report.declared, Fate::Declared)?,
     ];

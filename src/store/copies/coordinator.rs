@@ -7,13 +7,13 @@ use std::time::Duration;
 use log::debug;
 
 use super::execution::Execution;
-use super::full_disks::FullOwners;
+use super::full_disks::FullDisks;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_copies};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::durable::committer::Ticket;
+use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
 use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::NodeId;
@@ -36,7 +36,7 @@ pub(crate) struct Coordinator {
     losses: Arc<SplitLosses>,
     legacy: Arc<LegacyNodes>,
     outcomes: Arc<Outcomes>,
-    pub full_owners: FullOwners,
+    pub full_disks: FullDisks,
     /// Writes that are left to the thread for stalled ones. Held briefly.
     stalled: Mutex<Vec<Execution>>,
 }
@@ -57,7 +57,7 @@ impl Coordinator {
             losses: losses.clone(),
             legacy: legacy.clone(),
             outcomes: outcomes.clone(),
-            full_owners: FullOwners::default(),
+            full_disks: FullDisks::default(),
             stalled: Mutex::default(),
         })
     }
@@ -87,7 +87,7 @@ impl Coordinator {
 
     /// Sends what owners lack, to all owners at the same time. False if one did not reply.
     pub(super) fn replicate_round(&self, open: &mut [Execution]) -> bool {
-        open.iter().for_each(Execution::note_version);
+        open.iter().for_each(Execution::publish_version);
         // They come to disk here while the copies are on their way.
         let durable = self.append(open);
         let routing = self.view.routing().clone();
@@ -125,7 +125,7 @@ impl Coordinator {
                 }
                 Some(ReplicaResult::Rejected(why)) => {
                     debug!("{} rejects a copy: {why}", owner.location);
-                    self.full_owners.on_rejection(&owner, &why);
+                    self.full_disks.on_rejection(&owner, &why);
                     all_reached &= writes.give_up(why, &routing);
                 }
                 Some(ReplicaResult::Kept(_) | ReplicaResult::Fenced) => _ = behind.insert(owner),
@@ -136,22 +136,22 @@ impl Coordinator {
     }
 
     /// Starts to bring what stays of each to disk here.
-    fn append(&self, open: &mut [Execution]) -> Ticket {
+    fn append(&self, open: &mut [Execution]) -> Receipt {
         if !self.storage.disk().is_durable() {
-            return Ticket::default();
+            return Receipt::default();
         }
         let changed = |execution: &mut Execution| {
             let change = execution.change()?;
-            // Its ticket follows.
-            execution.appended = (execution.writes.version(), Ticket::LAST);
+            // Its receipt follows.
+            execution.appended = (execution.writes.version(), Receipt::LAST);
             Some(change)
         };
-        let ticket = self
+        let receipt = self
             .storage
             .disk()
             .append(open.iter_mut().filter_map(changed));
         for execution in open.iter_mut() {
-            execution.appended.1 = execution.appended.1.min(ticket);
+            execution.appended.1 = execution.appended.1.min(receipt);
         }
         open.iter()
             .map(|execution| execution.appended.1)

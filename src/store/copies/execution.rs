@@ -1,7 +1,7 @@
 //! `Execution`: writes of one key in progress at this node, with what they hold.
 
 use super::key_writes::KeyWrites;
-use crate::store::durable::committer::Ticket;
+use crate::store::durable::committer::Receipt;
 use crate::store::durable::row::Change;
 use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::WriteGuard;
@@ -10,14 +10,14 @@ use crate::sys::Instant;
 /// Writes of one key in progress.
 pub(crate) struct Execution {
     pub writes: KeyWrites,
-    /// When they are given up. None for a replay and for a note.
+    /// When they are given up. None for a replay and for an unmet condition.
     pub deadline: Option<Instant>,
     /// The indexes of the requests.
     pub indexes: Vec<usize>,
     /// None for a replay.
     pub lock: Option<WriteGuard>,
     /// The version that is on its way to disk here, with its place in the order.
-    pub appended: (i64, Ticket),
+    pub appended: (i64, Receipt),
     /// Of a replay: who coordinated the write, and its number there.
     pub replay_of: Option<(NodeId, i64)>,
 }
@@ -27,7 +27,7 @@ impl Execution {
     pub fn replay(writes: KeyWrites, coordinator: NodeId, sequence: i64) -> Execution {
         Execution {
             // What is replayed is here already.
-            appended: (writes.version(), Ticket::default()),
+            appended: (writes.version(), Receipt::default()),
             writes,
             deadline: None,
             indexes: Vec::new(),
@@ -37,7 +37,7 @@ impl Execution {
     }
 
     /// Tells the owners of a locked key the outcome of the request with that index.
-    pub fn of_note(writes: KeyWrites, index: usize, lock: WriteGuard) -> Execution {
+    pub fn of_unmet(writes: KeyWrites, index: usize, lock: WriteGuard) -> Execution {
         Execution {
             appended: Default::default(),
             writes,
@@ -48,9 +48,9 @@ impl Execution {
         }
     }
 
-    /// Notes the version that is being written: a copy of another process with a smaller one is
+    /// Publishes the version that is being written: a copy of another process with a smaller one is
     /// told so, because this one may be undone by what the key had before.
-    pub fn note_version(&self) {
+    pub fn publish_version(&self) {
         if let (Some(lock), Some(last)) = (&self.lock, self.writes.last())
             && !self.writes.is_replay()
         {

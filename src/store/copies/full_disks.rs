@@ -1,4 +1,4 @@
-//! `FullOwners`: the other nodes whose disks are full, so that a primary refuses values before it sends them.
+//! `FullDisks`: the other nodes whose disks are full, so that a primary refuses values before it sends them.
 //!
 //! An owner's own rejection does not protect its disk. It must keep the undo of the write, which has the
 //! value from before, and in a rebalance the write itself, which cannot be undone then.
@@ -16,9 +16,9 @@ use crate::store::types::Refusal;
 
 /// Members with full disks, and what each has said. Requests read them without a lock.
 #[derive(Default)]
-pub(crate) struct FullOwners(ArcSwap<BTreeMap<NodeId, Refusal>>);
+pub(crate) struct FullDisks(ArcSwap<BTreeMap<NodeId, Refusal>>);
 
-impl FullOwners {
+impl FullDisks {
     /// That owner has rejected a copy.
     pub fn on_rejection(&self, owner: &NodeId, why: &str) {
         if why.contains(IS_FULL) && !self.0.load().contains_key(owner) {

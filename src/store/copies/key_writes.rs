@@ -96,7 +96,7 @@ impl KeyWrites {
 
     /// Tells all owners that the condition of a write was not met by `entry`, so that no other
     /// attempt of it runs. The key does not change: what they have is replayed.
-    pub fn note(
+    pub fn unmet(
         key: Key<'_>,
         ticket: WriteTicket,
         entry: Entry,

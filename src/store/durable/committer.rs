@@ -51,11 +51,11 @@ pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
 
 /// Names a place in the order of changes, to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Ticket(u64);
+pub struct Receipt(u64);
 
-impl Ticket {
+impl Receipt {
     /// Later than all others.
-    pub const LAST: Ticket = Ticket(u64::MAX);
+    pub const LAST: Receipt = Receipt(u64::MAX);
 }
 
 /// Brings changes to disk, or does nothing where there is no directory. Shared by threads.
@@ -106,8 +106,8 @@ struct Queue {
     changes: Vec<Change>,
     bytes: usize,
     /// The last change that was appended, and the last one that is on disk.
-    last: Ticket,
-    done: Ticket,
+    last: Receipt,
+    done: Receipt,
     /// Somebody waits for a sync.
     must_sync: bool,
     is_closed: bool,
@@ -177,21 +177,21 @@ impl Disk {
     }
 
     /// Adds changes. Blocks only while very many wait, until the disk is given up at most.
-    pub fn append(&self, changes: impl IntoIterator<Item = Change>) -> Ticket {
+    pub fn append(&self, changes: impl IntoIterator<Item = Change>) -> Receipt {
         let Some(committer) = &self.0 else {
-            return Ticket::default();
+            return Receipt::default();
         };
         let changes: Vec<Change> = changes.into_iter().collect();
         match changes.is_empty() {
-            true => Ticket::default(),
+            true => Receipt::default(),
             false => committer.append(changes, false),
         }
     }
 
     /// Waits until that change is on disk. False if it is not and never will be. Blocks for a sync
     /// or two, until the disk is given up at most.
-    pub fn wait(&self, ticket: Ticket) -> bool {
-        let is_waiting = |queue: &Queue| queue.done < ticket;
+    pub fn wait(&self, receipt: Receipt) -> bool {
+        let is_waiting = |queue: &Queue| queue.done < receipt;
         let mut committer = self.0.iter();
         committer.all(|disk| disk.wait_while(&mut disk.queue.lock(), is_waiting))
     }
@@ -200,8 +200,8 @@ impl Disk {
     /// sync or two.
     pub fn sync(&self) -> bool {
         let committer = self.0.as_ref();
-        let ticket = committer.map(|committer| committer.append(Vec::new(), true));
-        self.wait(ticket.unwrap_or_default())
+        let receipt = committer.map(|committer| committer.append(Vec::new(), true));
+        self.wait(receipt.unwrap_or_default())
     }
 
     /// Is there room for that? Never blocks for long.
@@ -228,13 +228,13 @@ impl Disk {
         if let Some(committer) = &self.0 {
             committer.queue.lock().is_closed = true;
             committer.appended.notify_one();
-            self.wait(Ticket::LAST);
+            self.wait(Receipt::LAST);
         }
     }
 }
 
 impl Committer {
-    fn append(&self, changes: Vec<Change>, must_sync: bool) -> Ticket {
+    fn append(&self, changes: Vec<Change>, must_sync: bool) -> Receipt {
         let mut queue = self.queue.lock();
         self.wait_while(&mut queue, |queue| queue.bytes > MAX_WAITING);
         let bytes = changes.iter().map(Change::size).sum::<usize>();

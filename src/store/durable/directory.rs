@@ -170,7 +170,7 @@ impl Directory {
         self.state.as_ref()
     }
 
-    /// When [`note_use`](Directory::note_use) was called last before this process.
+    /// When [`save_use`](Directory::save_use) was called last before this process.
     #[doc(hidden)]
     pub fn used_at(&self) -> Option<i64> {
         self.used_at
@@ -179,18 +179,18 @@ impl Directory {
     /// The node is a member of a settled network at this time, in milliseconds since 1970. To be called
     /// every few seconds.
     #[doc(hidden)]
-    pub fn note_use(&self, unix_millis: i64) {
+    pub fn save_use(&self, unix_millis: i64) {
         // If that fails, its keys are offered to nobody when it returns.
         let _ = self.lock.write_all_at(&unix_millis.to_be_bytes(), 0);
     }
 
-    /// What [`note_skew`](Directory::note_skew) was told last before this process, or 0.
+    /// What [`save_skew`](Directory::save_skew) was told last before this process, or 0.
     pub(crate) fn skew(&self) -> i64 {
         self.skew
     }
 
     /// This host's clock is so many milliseconds ahead of the network's time.
-    pub(crate) fn note_skew(&self, skew: i64) {
+    pub(crate) fn save_skew(&self, skew: i64) {
         // If that fails, the node starts again with the time of its host.
         let _ = self.lock.write_all_at(&skew.to_be_bytes(), 8);
     }
@@ -225,7 +225,7 @@ fn write_state(state: &State) -> Vec<u8> {
         .iter()
         .flat_map(|placement| placement.members());
     let has_zones = saved
-        .lives
+        .processes
         .iter()
         .chain(placed)
         .any(|node| node.zone.is_some());
@@ -235,9 +235,9 @@ fn write_state(state: &State) -> Vec<u8> {
         "replicas": state.replicas,
         "stops_on_split": state.stops_on_split,
         "is_synced_always": state.sync == SyncMode::Always,
-        "lives": nodes(&mut saved.lives.iter()),
+        "lives": nodes(&mut saved.processes.iter()),
         "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
-        "settlement": saved.settlement,
+        "settlement": saved.switch_number,
     });
     // The order of a map depends on a feature of serde_json, which any crate of a program may turn on.
     text.sort_all_objects();
@@ -305,9 +305,9 @@ fn parse_state(state: &Value) -> Option<State> {
         false => Some(Arc::new(Placement::new(nodes("placement")?))),
     };
     let saved = Saved {
-        lives: nodes("lives")?,
+        processes: nodes("lives")?,
         placement,
-        settlement: state["settlement"].as_u64()?,
+        switch_number: state["settlement"].as_u64()?,
     };
     Some(State {
         network: state["network"].as_str()?.to_owned(),

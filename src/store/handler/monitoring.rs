@@ -86,7 +86,7 @@ impl Source for VisibleStore {
             metrics.add("store_disk_free_bytes", disk.free);
             metrics.add("store_disk_reserve_bytes", disk.reserve);
         }
-        metrics.add("members_out_of_reach", store.view.node.silent_count());
+        metrics.add("members_out_of_reach", store.view.node.out_of_reach_count());
     }
 }
 /// What a node replies to `stats`.
@@ -103,8 +103,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let recovered = recovered
         .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
     let table = recovered.as_ref().unwrap_or(&store.storage.table);
-    let silent = store.view.node.silent();
-    let silent_for = silent.iter().map(|(_, age)| *age).max();
+    let ages = store.view.node.out_of_reach();
+    let silent_for = ages.iter().map(|(_, age)| *age).max();
     wire::NodeStats {
         keys: Some(table.keys() as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -145,7 +145,7 @@ fn primary_keys(store: &Store) -> usize {
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
     let all = [
-        store.view.silent_locations(),
+        store.view.out_of_reach(),
         store.view.agreement.awaited(),
         awaited,
     ];

@@ -123,7 +123,7 @@ impl Lookup {
         let on_reply = move |reply| match reply {
             Some(ReadReply::Held(held)) => on_held(Some(held)),
             Some(ReadReply::Unreachable { is_refused }) => {
-                peers.note_silence(&owner, is_refused);
+                peers.on_no_reply(&owner, is_refused);
                 on_held(None);
             }
             Some(ReadReply::NoRoom) | None => on_held(None),
@@ -201,7 +201,7 @@ impl Lookup {
                     true
                 }
                 Some(ReadReply::Unreachable { is_refused }) => {
-                    self.peers.note_silence(&remote.owner, is_refused);
+                    self.peers.on_no_reply(&remote.owner, is_refused);
                     false
                 }
                 None => false,

@@ -69,16 +69,16 @@ impl Members {
             self.view.set_members_epoch(epoch);
         }
         let routing = self.view.routing();
-        self.refusals.note_members(&routing);
+        self.refusals.remember_members(&routing);
         self.losses.update(&self.view.node, &routing);
     }
 
-    /// Suspends the lease after an isolation, and takes the members from gossip if it has news.
+    /// Stops serving after an isolation, and takes the members from gossip if it has news.
     fn follow_gossip(&self, rebalance: &mut Rebalance, is_news: bool) {
         let has_contact = self.view.node.has_contact();
         let isolations = self.view.node.isolations();
         if !has_contact || isolations != rebalance.isolations() {
-            rebalance.suspend_lease(isolations);
+            rebalance.on_isolation(isolations);
         }
         if is_news || rebalance.is_agreed() {
             let (authority, members) = by_gossip(&self.view.node);
@@ -118,7 +118,7 @@ fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     };
     (
         Authority::Gossip {
-            has_silent: !node.silent().is_empty(),
+            has_out_of_reach: !node.out_of_reach().is_empty(),
         },
         members,
     )

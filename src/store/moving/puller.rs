@@ -16,7 +16,7 @@ use crate::plural::counted;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::{Throttle, yield_to_clients};
 use crate::store::cluster::view::View;
-use crate::store::durable::committer::Ticket;
+use crate::store::durable::committer::Receipt;
 use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
@@ -136,7 +136,7 @@ impl Puller {
             Ok(page) => {
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
                 self.take_same(source, pull.cursor.stripe, &page.same);
-                let mut last = Ticket::default();
+                let mut last = Receipt::default();
                 for (key, entry) in page.entries {
                     let key = Key::new(&key);
                     debug!("received {key}");

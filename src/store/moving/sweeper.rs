@@ -98,8 +98,8 @@ impl Sweeper {
         };
         self.finish_superfluous(|key| !current.owns(me, key, replicas));
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
-        // A silent member may hold an older value, and return with it.
-        let may_return = self.view.node.silent_count() > 0 || !self.view.knows_members();
+        // A member out of reach may hold an older value, and return with it.
+        let may_return = self.view.node.out_of_reach_count() > 0 || !self.view.knows_members();
         let removed = RefCell::new(Vec::new());
         let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
             let is_expired = tombstone.is_some_and(|tombstone| {

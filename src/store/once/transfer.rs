@@ -117,7 +117,7 @@ impl Outcomes {
 
     /// The network starts again from what is on its disks. The processes that wrote that ended before those
     /// that read it began.
-    pub fn note_restore(&self) {
+    pub fn on_restore(&self) {
         self.restored_at.fetch_max(0, Relaxed);
     }
 

@@ -32,7 +32,7 @@ impl Rebalance {
 
     /// This node was declared down, and the others went on without it: it joins again.
     pub(super) fn rejoin_as(&mut self, me: NodeId) {
-        self.was_given_up = false;
+        self.is_taken_for_gone = false;
         // Without a list it has nothing to offer yet: its disk counts only when it gets one.
         self.offers_all |= self.read.is_some();
         self.confirmed_by.clear();
@@ -41,7 +41,7 @@ impl Rebalance {
         routing.sequence = Arc::new(WriteSequence::new(me.clone()));
         routing.me = me;
         routing.is_admitted = false;
-        routing.lease = None;
+        routing.reconfirmed_by = None;
         routing.read = None;
         routing.placements = Arc::new(vec![current]);
         self.restart();
@@ -54,7 +54,7 @@ impl Rebalance {
         routing.placements = Arc::new(history.placements);
         routing.read = routing.placement(history.read_placement_id).cloned();
         routing.holds_read = false;
-        self.settlement = self.settlement.max(history.settlement);
+        self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored, Some(history.heard_at));
         self.confirmed_by.clear();
         self.install(current);

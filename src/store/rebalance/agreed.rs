@@ -18,7 +18,7 @@ pub enum Authority {
     /// Each node, by what it hears.
     Gossip {
         /// Members are down that may be running.
-        has_silent: bool,
+        has_out_of_reach: bool,
     },
     /// The members together.
     Consensus {
@@ -34,7 +34,7 @@ impl Rebalance {
     pub fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
         let is_agreed = matches!(authority, Authority::Consensus { .. });
         if is_agreed {
-            self.routing.lease = None;
+            self.routing.reconfirmed_by = None;
             self.has_quorum = true;
         }
         self.routing.is_agreed = is_agreed;
@@ -91,8 +91,8 @@ impl Rebalance {
     pub(super) fn may_start_list(&self) -> bool {
         let is_restore = self.newest_saved().is_some();
         match &self.authority {
-            Authority::Gossip { has_silent } => {
-                !(self.stops_on_split() && *has_silent) || is_restore
+            Authority::Gossip { has_out_of_reach } => {
+                !(self.stops_on_split() && *has_out_of_reach) || is_restore
             }
             Authority::Consensus { is_member, absent } => {
                 let has_copies = is_restore && Some(absent.len()) < self.replicas;

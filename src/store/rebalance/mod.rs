@@ -13,7 +13,7 @@
 //!    from its first owner in the read placement.
 //! 4. **Switched**: all members are synced; reads use the current placement. Writes still go
 //!    to the owners in all placements, because other members may read by an old one.
-//! 5. **Settled**: all members have switched, leaving ones included unless they have exited.
+//! 5. **Settled**: all members have switched, leaving ones included unless they are gone.
 //!    Older placements are forgotten, and keys that the node does not own are dropped.
 //!
 //! Every step is necessary. Without writes to all placements, a read finds a stale value.
@@ -46,7 +46,7 @@ mod ticket;
 mod transfer;
 
 pub use agreed::Authority;
-pub use restore::{Absorb, LostKeys, Restored, Saved, Used};
+pub use restore::{LostKeys, Reload, Restored, Saved, Used};
 pub use routing::{ReadRoute, Routing};
 pub use state_machine::{DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use status::{Phase, PlacementHistory, RebalanceStatus};

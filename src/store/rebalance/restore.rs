@@ -2,7 +2,7 @@
 //!
 //! A node saves durably which placement it reads by, before it tells others that it has switched to
 //! it. All members of a placement hold all that they own in it before any member switches. So of all
-//! saved placements the newest one counts: the one with the largest *settlement*, a number that grows
+//! saved placements the newest one counts: the one with the largest *switch number*, which grows
 //! with each switch. Its members hold what was acknowledged, whatever others have: the others were
 //! away, and may have what was deleted since.
 //!
@@ -23,18 +23,18 @@ use super::{Phase, Rebalance};
 use crate::store::placement::{Key, NodeId, Placement};
 
 /// The most processes of one directory that are remembered.
-const MAX_LIVES: usize = 16;
+const MAX_PROCESSES: usize = 16;
 
 /// What a node has saved in its directory about itself.
 #[derive(Debug, Clone, Default)]
 pub struct Saved {
     /// The processes whose keys the directory holds: the last one that was synced in the placement,
     /// or has joined since.
-    pub lives: Vec<NodeId>,
+    pub processes: Vec<NodeId>,
     /// The last placement by which the node read. None before there was one.
     pub placement: Option<Arc<Placement>>,
     /// Larger for a later placement.
-    pub settlement: u64,
+    pub switch_number: u64,
 }
 
 impl Eq for Saved {}
@@ -42,7 +42,8 @@ impl Eq for Saved {}
 impl PartialEq for Saved {
     fn eq(&self, other: &Saved) -> bool {
         let id = |saved: &Saved| saved.placement.as_ref().map(|placement| placement.id());
-        (&self.lives, id(self), self.settlement) == (&other.lives, id(other), other.settlement)
+        (&self.processes, id(self), self.switch_number)
+            == (&other.processes, id(other), other.switch_number)
     }
 }
 
@@ -51,8 +52,8 @@ impl PartialEq for Saved {
 pub struct Restored {
     /// The newest placement that anybody had saved.
     pub placement: Arc<Placement>,
-    /// Its settlement.
-    pub settlement: u64,
+    /// Its switch number.
+    pub switch_number: u64,
     /// When that was: the latest generation of its first members, in milliseconds since 1970.
     pub at: i64,
 }
@@ -69,7 +70,7 @@ pub struct Used {
 
 /// What is to be brought from the disk into the table.
 #[derive(Debug, Clone)]
-pub enum Absorb {
+pub enum Reload {
     /// Everything: it is among what the network is restored from.
     All,
     /// The keys of which the network has nothing.
@@ -103,24 +104,26 @@ pub(super) struct Storage {
     saved: Saved,
     used: Used,
     /// What the caller must bring into the table.
-    must_absorb: Option<Absorb>,
+    must_reload: Option<Reload>,
 }
 
 impl Saved {
     /// Does the directory hold what a member of that placement held?
     fn is_of(&self, placement: &Placement) -> bool {
-        self.lives.iter().any(|life| placement.contains(life))
+        self.processes
+            .iter()
+            .any(|process| placement.contains(process))
     }
 }
 
 impl Rebalance {
     /// The node has a directory, with this in it.
     pub fn use_storage(&mut self, saved: Saved, used: Used) {
-        self.settlement = self.settlement.max(saved.settlement);
+        self.switch_number = self.switch_number.max(saved.switch_number);
         self.storage = Some(Storage {
             saved,
             used,
-            must_absorb: None,
+            must_reload: None,
         });
         self.changes += 1;
     }
@@ -145,21 +148,21 @@ impl Rebalance {
     pub fn wanted_save(&self) -> Option<Saved> {
         let saved = &self.storage.as_ref()?.saved;
         if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
-            let mut lives = saved.lives.clone();
-            lives.push(self.me.clone());
-            lives.drain(..lives.len().saturating_sub(MAX_LIVES));
+            let mut processes = saved.processes.clone();
+            processes.push(self.me.clone());
+            processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
             return Some(Saved {
-                lives,
+                processes,
                 ..saved.clone()
             });
         }
         if self.is_ready_for(Phase::Switched) && !self.may_switch() {
             let current = self.current().clone();
-            let lives = Some(self.me.clone()).filter(|me| current.contains(me));
+            let processes = Some(self.me.clone()).filter(|me| current.contains(me));
             return Some(Saved {
-                lives: lives.into_iter().collect(),
+                processes: processes.into_iter().collect(),
                 placement: Some(current),
-                settlement: self.next_settlement(),
+                switch_number: self.next_switch_number(),
             });
         }
         None
@@ -168,7 +171,7 @@ impl Rebalance {
     /// This is on disk now.
     pub fn on_saved(&mut self, saved: Saved) {
         if let Some(storage) = &mut self.storage {
-            self.settlement = self.settlement.max(saved.settlement);
+            self.switch_number = self.switch_number.max(saved.switch_number);
             storage.saved = saved;
             self.changes += 1;
             self.advance();
@@ -179,7 +182,7 @@ impl Rebalance {
     pub(super) fn may_be_synced(&self) -> bool {
         let is_member = self.current().contains(&self.me);
         let mut storage = self.storage.iter().filter(|_| is_member);
-        storage.all(|storage| storage.saved.lives.contains(&self.me))
+        storage.all(|storage| storage.saved.processes.contains(&self.me))
     }
 
     /// May the node read by the current placement? When that is on disk. An empty one is not saved:
@@ -194,15 +197,15 @@ impl Rebalance {
         storage.all(|storage| is_current(&storage.saved))
     }
 
-    /// The settlement of the current placement: the same on all members, which have told theirs.
-    pub(super) fn next_settlement(&self) -> u64 {
+    /// The switch number of the current placement: the same on all members, which have told theirs.
+    pub(super) fn next_switch_number(&self) -> u64 {
         let current = self.current();
         let of_peer = |node: &NodeId| {
             let status = self.statuses.get(node)?;
             let has_switched = status.read_placement_id == Some(current.id());
-            Some(status.settlement + u64::from(!has_switched))
+            Some(status.switch_number + u64::from(!has_switched))
         };
-        let own = self.settlement + u64::from(!self.reads_by_current());
+        let own = self.switch_number + u64::from(!self.reads_by_current());
         current.members().filter_map(of_peer).fold(own, u64::max)
     }
 
@@ -213,7 +216,7 @@ impl Rebalance {
             .values()
             .filter_map(|status| status.recovered.clone());
         let all = self.recovered().into_iter().chain(statuses);
-        all.max_by_key(|saved| saved.settlement)
+        all.max_by_key(|saved| saved.switch_number)
     }
 
     /// The members of the newest saved placement that are missing, while the node waits for some of
@@ -230,11 +233,14 @@ impl Rebalance {
             .statuses
             .values()
             .filter_map(|status| status.recovered.clone());
-        let lives = self.recovered().into_iter().chain(recovered);
-        let lives: Vec<NodeId> = lives.flat_map(|saved| saved.lives).collect();
+        let processes = self.recovered().into_iter().chain(recovered);
+        let processes: Vec<NodeId> = processes.flat_map(|saved| saved.processes).collect();
         let all = newest.members();
         let count = all.len();
-        let missing: Vec<NodeId> = all.filter(|node| !lives.contains(node)).cloned().collect();
+        let missing: Vec<NodeId> = all
+            .filter(|node| !processes.contains(node))
+            .cloned()
+            .collect();
         let mut statuses = self.statuses.values();
         let replicas = self
             .replicas
@@ -251,15 +257,15 @@ impl Rebalance {
     /// The network starts from what its nodes have saved, if any has.
     pub(super) fn begin_restore(&mut self) {
         let newest = self.newest_saved();
-        let saved = newest.as_ref().map_or(0, |saved| saved.settlement);
-        let known = self.statuses.values().map(|status| status.settlement);
-        self.settlement = known.fold(self.settlement.max(saved), u64::max) + 1;
+        let saved = newest.as_ref().map_or(0, |saved| saved.switch_number);
+        let known = self.statuses.values().map(|status| status.switch_number);
+        self.switch_number = known.fold(self.switch_number.max(saved), u64::max) + 1;
         let placement = newest.and_then(|saved| saved.placement);
         let generations = self.current().members().map(|node| node.generation);
         let at = generations.max().unwrap_or(0);
         let restored = placement.map(|placement| Restored {
             placement,
-            settlement: saved,
+            switch_number: saved,
             at,
         });
         self.take_part_in_restore(restored, None);
@@ -283,7 +289,8 @@ impl Rebalance {
                 let mut members = saved.placement.iter().flat_map(|saved| saved.members());
                 let is_from_before = members.all(|node| node.generation < from.at);
                 let is_young = now - from.at < MAX_ABSENCE_MS;
-                let is_as_new = saved.settlement >= from.settlement || saved.is_of(&from.placement);
+                let is_as_new =
+                    saved.switch_number >= from.switch_number || saved.is_of(&from.placement);
                 match heard_at {
                     None => is_as_new || is_recent || used.is_forced,
                     Some(_) => is_young && is_from_before && (is_as_new || is_recent),
@@ -291,10 +298,10 @@ impl Rebalance {
             };
             let has_keys = saved.placement.is_some();
             let is_all = has_keys && restored.as_ref().is_some_and(is_one_of);
-            storage.must_absorb = if is_all {
-                Some(Absorb::All)
+            storage.must_reload = if is_all {
+                Some(Reload::All)
             } else {
-                lost.filter(|_| is_recent || is_awaited).map(Absorb::Lost)
+                lost.filter(|_| is_recent || is_awaited).map(Reload::Lost)
             };
             self.offers_all |= is_all;
         }
@@ -327,15 +334,15 @@ impl Rebalance {
     }
 
     /// What must come from the disk into the table, if anything. The node goes on after
-    /// [`on_absorbed`](Rebalance::on_absorbed).
-    pub fn must_absorb(&self) -> Option<&Absorb> {
-        self.storage.as_ref()?.must_absorb.as_ref()
+    /// [`on_reloaded`](Rebalance::on_reloaded).
+    pub fn must_reload(&self) -> Option<&Reload> {
+        self.storage.as_ref()?.must_reload.as_ref()
     }
 
     /// That is in the table. If the node `has_lost_keys`, it offers all that it holds.
-    pub fn on_absorbed(&mut self, has_lost_keys: bool) {
+    pub fn on_reloaded(&mut self, has_lost_keys: bool) {
         if let Some(storage) = &mut self.storage {
-            storage.must_absorb = None;
+            storage.must_reload = None;
             self.offers_all |= has_lost_keys;
             self.changes += 1;
             self.advance();

@@ -48,7 +48,7 @@ pub struct Routing {
     pub(super) is_admitted: bool,
     /// None while this node may serve. After an isolation: the members that have confirmed
     /// since then that they have it in their placement. It serves again when all have.
-    pub(super) lease: Option<BTreeSet<NodeId>>,
+    pub(super) reconfirmed_by: Option<BTreeSet<NodeId>>,
     /// The node's isolations that this state accounts for.
     pub(super) isolations: u64,
     /// The other processes that take part. All others are gone, also those of placements that
@@ -79,7 +79,7 @@ impl Routing {
             holds_read: false,
             phase: Phase::Installed,
             is_admitted: false,
-            lease: None,
+            reconfirmed_by: None,
             isolations: 0,
             present: BTreeSet::new(),
             drained: BTreeSet::new(),
@@ -140,7 +140,7 @@ impl Routing {
 
     /// Does this node serve clients?
     pub fn is_serving(&self) -> bool {
-        self.is_admitted && self.read.is_some() && self.lease.is_none()
+        self.is_admitted && self.read.is_some() && self.reconfirmed_by.is_none()
     }
 
     /// Is the rebalance over, as far as this node knows?
@@ -158,7 +158,7 @@ impl Routing {
         self.placements.iter().find(|known| known.id() == id)
     }
 
-    /// Has this process exited, or is it down?
+    /// Does this process take no part any more?
     pub fn is_gone(&self, node: &NodeId) -> bool {
         *node != self.me && !self.present.contains(node)
     }
@@ -226,7 +226,7 @@ impl Routing {
 
     /// May this node answer from its table as an owner in that placement?
     pub fn may_read_at(&self, placement_id: u64) -> bool {
-        if self.lease.is_some() {
+        if self.reconfirmed_by.is_some() {
             return false;
         }
         let index = |id: u64| self.placements.iter().position(|known| known.id() == id);
@@ -336,7 +336,7 @@ impl Routing {
     /// before it was admitted must, or it could not hand them over.
     pub fn may_replay(&self) -> bool {
         let is_leaving = !self.current().contains(&self.me);
-        self.lease.is_none() && self.read.is_some() && (self.is_admitted || is_leaving)
+        self.reconfirmed_by.is_none() && self.read.is_some() && (self.is_admitted || is_leaving)
     }
 
     /// Has this node had one placement only, and the same, since the write started? Then no other

@@ -34,10 +34,10 @@ pub struct Rebalance {
     pub(super) routing: Routing,
     pub(super) members: MemberSnapshot,
     pub(super) authority: Authority,
-    /// Leaving members whose process has exited.
-    pub(super) exited: BTreeSet<NodeId>,
+    /// Leaving members that reply no more.
+    pub(super) gone: BTreeSet<NodeId>,
     /// A member has gone on without this node, which is leaving and did not reply to it.
-    pub(super) was_given_up: bool,
+    pub(super) is_taken_for_gone: bool,
     /// This node has known another member.
     pub(super) had_peers: bool,
     /// The node has joined its network, or has found none.
@@ -62,7 +62,7 @@ pub struct Rebalance {
     /// Where copying from each source continues. None when it is done.
     pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
     /// The number of the read placement: larger for a later one.
-    pub(super) settlement: u64,
+    pub(super) switch_number: u64,
     /// What this node has on disk. None without a directory.
     pub(super) storage: Option<Storage>,
     /// From what the network was restored, if it was.
@@ -81,9 +81,11 @@ impl Rebalance {
                 leaving: BTreeSet::new(),
             },
             routing: Routing::new(me, replicas),
-            authority: Authority::Gossip { has_silent: false },
-            exited: BTreeSet::new(),
-            was_given_up: false,
+            authority: Authority::Gossip {
+                has_out_of_reach: false,
+            },
+            gone: BTreeSet::new(),
+            is_taken_for_gone: false,
             had_peers: false,
             has_joined: false,
             offers_all: false,
@@ -95,7 +97,7 @@ impl Rebalance {
             draining: Vec::new(),
             attempt_id: 0,
             sources: BTreeMap::new(),
-            settlement: 0,
+            switch_number: 0,
             storage: None,
             restored: None,
         }
@@ -152,24 +154,24 @@ impl Rebalance {
         let members = &self.members;
         self.statuses
             .retain(|node, _| members.live.contains(node) || members.leaving.contains(node));
-        self.exited.retain(|node| members.leaving.contains(node));
+        self.gone.retain(|node| members.leaving.contains(node));
         self.changes += 1;
         self.advance();
     }
 
-    /// A call to a node failed. If the node is leaving, its process has exited. Returns
+    /// A call to a node failed. If the node is leaving, it is gone. Returns
     /// whether that is so and was not known.
-    pub fn mark_exited(&mut self, node: &NodeId) -> bool {
-        let has_exited = !self.is_agreed
+    pub fn mark_gone(&mut self, node: &NodeId) -> bool {
+        let is_news = !self.is_agreed
             && self.members.leaving.contains(node)
-            && self.exited.insert(node.clone());
-        if has_exited {
+            && self.gone.insert(node.clone());
+        if is_news {
             self.restart_transfer();
             self.sources.remove(node);
             self.changes += 1;
             self.advance();
         }
-        has_exited
+        is_news
     }
 
     /// The snapshot of the current state was published ([`routing`](Rebalance::routing)): takes
@@ -218,7 +220,7 @@ impl Rebalance {
     /// The other processes that take part: live members, and leaving ones that still reply.
     pub fn peers(&self) -> Vec<NodeId> {
         let leaving = self.members.leaving.iter();
-        let leaving = leaving.filter(|node| !self.exited.contains(*node));
+        let leaving = leaving.filter(|node| !self.gone.contains(*node));
         let all = self.members.live.iter().chain(leaving);
         all.filter(|node| **node != self.me).cloned().collect()
     }
@@ -234,7 +236,9 @@ impl Rebalance {
     pub fn may_exit(&self) -> bool {
         let current = self.current();
         let is_handed_over = self.phase >= Phase::Drained && self.all_have_reached(Phase::Switched);
-        !current.is_empty() && !current.contains(&self.me) && (is_handed_over || self.was_given_up)
+        !current.is_empty()
+            && !current.contains(&self.me)
+            && (is_handed_over || self.is_taken_for_gone)
     }
 
     pub(super) fn install(&mut self, placement: Arc<Placement>) {
@@ -268,10 +272,10 @@ impl Rebalance {
     }
 
     fn take_steps(&mut self) {
-        self.restore_lease_if_confirmed();
+        self.serve_if_reconfirmed();
         self.admit_if_confirmed();
         self.bootstrap_if_no_member_did();
-        if self.phase == Phase::Installed && self.is_drained() && self.must_absorb().is_none() {
+        if self.phase == Phase::Installed && self.is_drained() && self.must_reload().is_none() {
             self.routing.phase = Phase::Drained;
         }
         if self.is_ready_for(Phase::Synced) && self.may_be_synced() {
@@ -279,7 +283,7 @@ impl Rebalance {
             self.routing.holds_read |= self.reads_by_current();
         }
         if self.is_ready_for(Phase::Switched) && self.may_switch() {
-            self.settlement = self.next_settlement();
+            self.switch_number = self.next_switch_number();
             self.routing.read = Some(self.current().clone());
             self.routing.holds_read = true;
             self.routing.phase = Phase::Switched;

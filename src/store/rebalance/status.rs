@@ -47,7 +47,7 @@ pub struct RebalanceStatus {
     /// current placement, or as one that leaves and still replies.
     pub seen_generation: Option<i64>,
     /// The receiver is leaving and did not reply: the sender has gone on without it.
-    pub gave_up: bool,
+    pub is_receiver_gone: bool,
     /// How many copies of a key it keeps. None while unknown.
     pub replicas: Option<usize>,
     /// Its choice for splits (see [`Routing::stops_on_split`](super::Routing::stops_on_split)).
@@ -56,7 +56,7 @@ pub struct RebalanceStatus {
     /// Larger in a status that was sent later.
     pub sequence: u64,
     /// Larger for a later read placement.
-    pub settlement: u64,
+    pub switch_number: u64,
     /// What its directory holds, while it is not admitted. None without a directory.
     pub recovered: Option<Saved>,
     /// It does not want to wait for missing members.
@@ -75,7 +75,7 @@ pub struct PlacementHistory {
     /// The network's choice for splits.
     pub stops_on_split: bool,
     /// Larger for a later read placement.
-    pub settlement: u64,
+    pub switch_number: u64,
     /// From what the network was restored, if it was.
     pub restored: Option<Restored>,
     /// When this node heard of it, in milliseconds since 1970. 0 in its own.
@@ -86,13 +86,13 @@ impl Rebalance {
     /// This node has been isolated, so that the others may have declared it down: it stops
     /// serving until every member has confirmed that it did not. `isolations` counts how
     /// often that happened.
-    pub fn suspend_lease(&mut self, isolations: u64) {
+    pub fn on_isolation(&mut self, isolations: u64) {
         let has_peers = self.current().members().any(|node| *node != self.me);
         // A confirmation from before this isolation proves nothing after it.
-        let is_fresh = self.lease.as_ref().is_some_and(BTreeSet::is_empty);
+        let is_fresh = self.reconfirmed_by.as_ref().is_some_and(BTreeSet::is_empty);
         if self.isolations != isolations || (has_peers && !is_fresh) {
             self.routing.isolations = isolations;
-            self.routing.lease = has_peers.then(BTreeSet::new);
+            self.routing.reconfirmed_by = has_peers.then(BTreeSet::new);
             self.changes += 1;
         }
     }
@@ -100,8 +100,8 @@ impl Rebalance {
     /// The status to send to `receiver`.
     pub fn status_for(&self, receiver: &NodeId) -> RebalanceStatus {
         let is_leaving = self.members.leaving.contains(receiver);
-        let gave_up = self.exited.contains(receiver);
-        let is_known = self.current().contains(receiver) || (is_leaving && !gave_up);
+        let is_receiver_gone = self.gone.contains(receiver);
+        let is_known = self.current().contains(receiver) || (is_leaving && !is_receiver_gone);
         RebalanceStatus {
             sender: self.me.clone(),
             placement_id: self.current().id(),
@@ -110,11 +110,11 @@ impl Rebalance {
             read_placement_id: self.read.as_ref().map(|read| read.id()),
             placement_ids: self.placements.iter().map(|known| known.id()).collect(),
             seen_generation: is_known.then_some(receiver.generation),
-            gave_up,
+            is_receiver_gone,
             replicas: self.replicas,
             stops_on_split: self.stops_on_split,
             sequence: self.changes,
-            settlement: self.settlement,
+            switch_number: self.switch_number,
             recovered: self.recovered(),
             is_forced: self.is_forced(),
         }
@@ -128,7 +128,7 @@ impl Rebalance {
             read_placement_id: read.id(),
             replicas: self.replicas?,
             stops_on_split: self.stops_on_split(),
-            settlement: self.settlement,
+            switch_number: self.switch_number,
             restored: self.restored.clone(),
             heard_at: 0,
         })
@@ -144,11 +144,11 @@ impl Rebalance {
     /// that they still run while their pages are slow.
     pub fn lagging_peers(&self) -> Vec<NodeId> {
         let mut peers = self.peers();
-        let lease = self.lease.as_ref();
+        let reconfirmed_by = self.reconfirmed_by.as_ref();
         peers.retain(|node| {
             !self.has_reached(node, self.phase)
                 || self.members.leaving.contains(node)
-                || lease.is_some_and(|confirmed| !confirmed.contains(node))
+                || reconfirmed_by.is_some_and(|confirmed| !confirmed.contains(node))
                 || (!self.is_admitted && !self.confirmed_by.contains(node))
         });
         peers
@@ -176,11 +176,11 @@ impl Rebalance {
         }
         if asked_at == Some(self.isolations)
             && self.is_seen_by(&status)
-            && let Some(confirmed) = &mut self.routing.lease
+            && let Some(confirmed) = &mut self.routing.reconfirmed_by
         {
             confirmed.insert(status.sender.clone());
         }
-        self.was_given_up |= asked_at.is_some() && status.gave_up;
+        self.is_taken_for_gone |= asked_at.is_some() && status.is_receiver_gone;
         if let Some(history) = history
             && self.should_adopt_list_of(&status)
         {
@@ -197,7 +197,7 @@ impl Rebalance {
     /// Has a member gone on without this leaving node, or does none count on it? Then the others may
     /// have switched without what it holds.
     pub(crate) fn was_left_out(&self) -> bool {
-        self.was_given_up || !self.statuses.values().any(|status| self.is_seen_by(status))
+        self.is_taken_for_gone || !self.statuses.values().any(|status| self.is_seen_by(status))
     }
 
     fn is_seen_by(&self, status: &RebalanceStatus) -> bool {
@@ -232,13 +232,13 @@ impl Rebalance {
     }
 
     /// Serves again when all members have confirmed that they did not go on without this node.
-    pub(super) fn restore_lease_if_confirmed(&mut self) {
-        let is_confirmed = self.lease.as_ref().is_some_and(|confirmed| {
+    pub(super) fn serve_if_reconfirmed(&mut self) {
+        let is_confirmed = self.reconfirmed_by.as_ref().is_some_and(|confirmed| {
             let mut others = self.current().members().filter(|node| **node != self.me);
             others.all(|node| confirmed.contains(node))
         });
         if is_confirmed {
-            self.routing.lease = None;
+            self.routing.reconfirmed_by = None;
         }
     }
 }

@@ -300,7 +300,7 @@ fn an_isolated_node_serves_again_when_all_members_have_confirmed() {
     let (one, other) = (node(1, 1), node(2, 1));
     let (mut first, second) = two_settled(&one, &other);
     let asked_before = first.isolations();
-    first.suspend_lease(1);
+    first.on_isolation(1);
     assert!(!first.is_serving() && !first.routing().may_read_at(first.current().id()));
     let status = second.status_for(&one);
     first.on_status(Some(asked_before), status.clone(), None);

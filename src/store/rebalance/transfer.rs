@@ -170,7 +170,7 @@ impl Rebalance {
     /// What this node sends in reply to a pull. None while it cannot know.
     pub fn transfer_filter(&self, pull: &Pull) -> Option<TransferFilter> {
         let is_drained = self.phase >= Phase::Drained && self.current().id() == pull.placement_id;
-        let may_be_old = self.lease.is_some() || self.was_given_up;
+        let may_be_old = self.reconfirmed_by.is_some() || self.is_taken_for_gone;
         if !is_drained || may_be_old || (self.read.is_none() && !self.offers_all) {
             return None;
         }

@@ -57,12 +57,12 @@ impl Confirmations {
 
     /// Replies to a member that asks for a confirmation. Never blocks.
     pub fn confirm(&self, member: &NodeId, placement_id: u64) -> bool {
-        let (routing, silent) = (self.view.routing(), self.view.silent_locations());
+        let (routing, out_of_reach) = (self.view.routing(), self.view.out_of_reach());
         let asked = (member, placement_id);
         let mut quorum = self.quorum.lock();
         self.view.agreement.standing().is_none()
             && self.view.is_latest(&routing)
-            && quorum.confirm(self.view.clock_ms(), asked, &routing, &silent)
+            && quorum.confirm(self.view.clock_ms(), asked, &routing, &out_of_reach)
     }
 
     /// The thread that asks for confirmations, until the store stops.
@@ -97,9 +97,9 @@ impl Confirmations {
         if !self.needs_confirmations() {
             return;
         }
-        let (routing, silent) = (self.view.routing(), self.view.silent_locations());
+        let (routing, out_of_reach) = (self.view.routing(), self.view.out_of_reach());
         let mut quorum = self.quorum.lock();
-        let until = quorum.until(self.view.clock_ms(), &routing, &silent);
+        let until = quorum.until(self.view.clock_ms(), &routing, &out_of_reach);
         self.view.set_quorum_until(until);
         let refuses = quorum.is_lost(self.view.clock_ms(), until);
         drop(quorum);

@@ -33,7 +33,7 @@ use crate::sys::Mutex;
 /// The time in which a member is declared down, in milliseconds.
 const DETECTION_MS: i64 = 5_000;
 
-/// The most keys of one split that are noted.
+/// The most keys of one split that are recorded.
 const MAX_KEYS: usize = 1_000_000;
 
 /// What this node has counted. Shared by threads; times are milliseconds since 1970.
@@ -53,8 +53,8 @@ impl SplitLosses {
     /// Notices when a split begins, and logs what it has cost when it is over. Called when the members have
     /// changed. Where splits stop a store, they cost nothing.
     pub(crate) fn update(&self, node: &Node, routing: &Routing) {
-        if node.silent_count() > 0 && !routing.stops_on_split() {
-            self.note_members(|| node.members().iter().map(Into::into).collect());
+        if node.out_of_reach_count() > 0 && !routing.stops_on_split() {
+            self.remember_members(|| node.members().iter().map(Into::into).collect());
             self.begin(node.time());
         } else if routing.is_settled() {
             let was_split = self.began_before(node.cut_off_at());
@@ -74,7 +74,7 @@ impl SplitLosses {
     /// Compares another node's entry with that in the table.
     pub(crate) fn compare(&self, table: &Table, key: Key<'_>, entry: &Entry) {
         let held = table.version(key).unwrap_or(entry.version);
-        if self.note(key.point, held, entry.version) {
+        if self.record(key.point, held, entry.version) {
             debug!("{key}: a value that was written in the split is superseded");
         }
     }
@@ -87,7 +87,7 @@ impl SplitLosses {
     }
 
     /// Remembers the members, unless the split has begun already.
-    fn note_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
+    fn remember_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
         if self.since.load(Relaxed) == 0 {
             let named = |node: NodeId| (writer_of(node.writer_id().into()), node.location);
             let members = members().into_iter().map(named).collect();
@@ -122,8 +122,8 @@ impl SplitLosses {
     }
 
     /// The key of that point has two versions on two nodes, of which one wins. Is the other one a
-    /// loss of the split that was not noted yet?
-    pub fn note(&self, point: u32, one: i64, other: i64) -> bool {
+    /// loss of the split that was not recorded yet?
+    pub fn record(&self, point: u32, one: i64, other: i64) -> bool {
         let since = self.since.load(Relaxed);
         let lost = one.min(other);
         if since == 0 || one == other || written_at(lost) < since {
@@ -152,24 +152,24 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_noted_once_and_only_for_what_was_written_in_the_split() {
+    fn a_key_is_recorded_once_and_only_for_what_was_written_in_the_split() {
         let losses = SplitLosses::default();
         let (before, one, other) = (
             version(SPLIT - DETECTION_MS - 1),
             version(SPLIT + 1),
             version(SPLIT + 2),
         );
-        assert!(!losses.note(1, one, other), "there is no split");
+        assert!(!losses.record(1, one, other), "there is no split");
         losses.begin(SPLIT);
         losses.begin(SPLIT + 60_000);
         assert!(
-            !losses.note(1, before, one),
+            !losses.record(1, before, one),
             "it was only written on one side"
         );
-        assert!(!losses.note(1, one, one));
-        assert!(losses.note(1, one, other));
-        assert!(!losses.note(1, other, one), "it is noted");
-        assert!(losses.note(2, other, one));
+        assert!(!losses.record(1, one, one));
+        assert!(losses.record(1, one, other));
+        assert!(!losses.record(1, other, one), "it is recorded");
+        assert!(losses.record(2, other, one));
         assert_eq!(
             (
                 losses.end(|point, writer| (point, writer) == (2, WRITER)),
@@ -177,9 +177,9 @@ mod tests {
             ),
             (1, 1)
         );
-        assert!(!losses.note(3, one, other), "the split is over");
+        assert!(!losses.record(3, one, other), "the split is over");
         losses.begin(SPLIT);
-        assert!(losses.note(1, one, other));
+        assert!(losses.record(1, one, other));
         assert_eq!((losses.end(|_, _| true), losses.total()), (1, 2));
     }
 }

@@ -37,18 +37,17 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// Does this node confirm `member`, which has that placement? `silent` members are down and
-    /// may be running.
+    /// Does this node confirm `member`, which has that placement?
     pub fn confirm(
         &mut self,
         now: u64,
         (member, placement_id): (&NodeId, u64),
         routing: &Routing,
-        silent: &[Location],
+        out_of_reach: &[Location],
     ) -> bool {
         // Also one that leaves: it must be able to finish its writes and to hand its keys over.
         let is_same = routing.current().id() == placement_id && !routing.is_gone(member);
-        if !is_same || !self.is_free(now, silent) {
+        if !is_same || !self.is_free(now, out_of_reach) {
             return false;
         }
         self.promised.retain(|_, at| now < *at + LEASE_MS);
@@ -62,22 +61,23 @@ impl Quorum {
     }
 
     /// Until when the node of that snapshot may serve.
-    pub fn until(&mut self, now: u64, routing: &Routing, silent: &[Location]) -> u64 {
-        if !self.is_free(now, silent) {
+    pub fn until(&mut self, now: u64, routing: &Routing, out_of_reach: &[Location]) -> u64 {
+        if !self.is_free(now, out_of_reach) {
             return 0;
         }
-        let is_silent = |node: &NodeId| routing.is_gone(node) && silent.contains(&node.location);
-        // One that was given before a member went silent may still count for that member.
-        let has_silent = |placement: &Placement| placement.members().any(is_silent);
+        let is_out_of_reach =
+            |node: &NodeId| routing.is_gone(node) && out_of_reach.contains(&node.location);
+        // One that was given before a member went out of reach may still count for that member.
+        let has_out_of_reach = |placement: &Placement| placement.members().any(is_out_of_reach);
         self.confirmed
-            .retain(|node, (_, placement)| !routing.is_gone(node) && !has_silent(placement));
+            .retain(|node, (_, placement)| !routing.is_gone(node) && !has_out_of_reach(placement));
         let until_of = |placement: &Arc<Placement>| {
             let mut times: Vec<u64> = Vec::new();
             for node in placement.members() {
                 match self.confirmed.get(node) {
                     _ if node == routing.me() => times.push(u64::MAX),
                     Some((asked_at, _)) => times.push(asked_at + LEASE_MS),
-                    None if routing.is_gone(node) && !is_silent(node) => (),
+                    None if routing.is_gone(node) && !is_out_of_reach(node) => (),
                     None => times.push(0),
                 }
             }
@@ -103,10 +103,10 @@ impl Quorum {
         self.lost_at = None;
     }
 
-    /// Has this node promised nothing to a silent member?
-    fn is_free(&self, now: u64, silent: &[Location]) -> bool {
+    /// Has this node promised nothing to a member out of reach?
+    fn is_free(&self, now: u64, out_of_reach: &[Location]) -> bool {
         let mut promised = self.promised.iter();
-        promised.all(|(node, at)| now >= *at + LEASE_MS || !silent.contains(&node.location))
+        promised.all(|(node, at)| now >= *at + LEASE_MS || !out_of_reach.contains(&node.location))
     }
 }
 

@@ -22,7 +22,7 @@ use crate::store::rebalance::Routing;
 use crate::store::types::Refusal;
 use crate::sys::Instant;
 
-/// How long it takes at most to find out that the process of a silent member has ended, if a member on
+/// How long it takes at most to find out that the process of a member that is down has ended, if a member on
 /// its host can tell.
 const PROOF_TIME: Duration = Duration::from_millis(500);
 
@@ -80,38 +80,38 @@ impl Refusals {
     /// May this node say that a key is missing?
     ///
     /// # Errors
-    /// Enough members are silent to hold all copies of it.
+    /// Enough members are out of reach to hold all copies of it.
     pub fn check_missing(&self) -> Result<(), Refusal> {
-        let silent = self.view.node.silent_count();
+        let out_of_reach = self.view.node.out_of_reach_count();
         // There were no more copies than members.
         let copies = self.members_before_split.load(Relaxed).max(1);
         let routing = self.view.routing();
         // Where members are agreed upon, nobody answers for such a key.
         match routing.replicas().filter(|_| !routing.is_agreed()) {
-            Some(replicas) if silent >= replicas.min(copies) => Err(format!(
+            Some(replicas) if out_of_reach >= replicas.min(copies) => Err(format!(
                 "keys may be on the other side of a split, at {} out of reach (see storestatus)",
-                counted(silent, "member")
+                counted(out_of_reach, "member")
             )),
             _ => Ok(()),
         }
     }
 
-    /// [`check_missing`](Refusals::check_missing) for a caller that can wait. While a member has just become
-    /// silent its process may have ended, and is no reason to refuse then.
+    /// [`check_missing`](Refusals::check_missing) for a caller that can wait. While a member has just gone
+    /// out of reach its process may have ended, and is no reason to refuse then.
     pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), Refusal> {
         let is_new = |(_, time): &(Location, Duration)| *time < PROOF_TIME;
         while self.check_missing().is_err()
-            && self.view.node.silent().iter().any(is_new)
+            && self.view.node.out_of_reach().iter().any(is_new)
             && self.view.pause_until(deadline)
         {}
         self.check_missing()
     }
 
-    /// Remembers how many members there were before the first became silent. A node that has joined
+    /// Remembers how many members there were before the first went out of reach. A node that has joined
     /// since counts those of the last settled placement that it has heard of.
-    pub fn note_members(&self, routing: &Routing) {
-        let silent = self.view.silent_locations();
-        if silent.is_empty() {
+    pub fn remember_members(&self, routing: &Routing) {
+        let out_of_reach = self.view.out_of_reach();
+        if out_of_reach.is_empty() {
             if routing.is_settled() {
                 let members = routing.current().members().len();
                 self.members_before_split.store(members, Relaxed);
@@ -120,14 +120,14 @@ impl Refusals {
             && let Some(read) = routing.read_placement()
         {
             let settled = read.members().map(|node| node.location.clone());
-            let all: BTreeSet<Location> = settled.chain(silent).collect();
+            let all: BTreeSet<Location> = settled.chain(out_of_reach).collect();
             self.members_before_split.store(all.len(), Relaxed);
         }
     }
 
     /// Are more than half of the members out of reach?
     pub fn is_smaller_side(&self) -> bool {
-        2 * self.view.node.silent_count() > self.members_before_split.load(Relaxed)
+        2 * self.view.node.out_of_reach_count() > self.members_before_split.load(Relaxed)
     }
 
     /// Tells which members are missing to restore the network, if they are others than before.

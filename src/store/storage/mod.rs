@@ -13,7 +13,7 @@ use arc_swap::ArcSwapOption;
 use self::key_locks::WriteLocks;
 use self::unfinished_copies::UnfinishedCopies;
 use crate::error::Error;
-use crate::store::durable::committer::{Disk, PATIENCE, Ticket};
+use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
 use crate::store::durable::room::Need;
 use crate::store::durable::row::Change;
@@ -72,7 +72,7 @@ impl Storage {
 
     /// Keeps a finished entry, unless the table has a newer one. Returns its place in the order of
     /// what comes to disk.
-    pub fn keep(&self, key: Key<'_>, entry: Entry) -> Ticket {
+    pub fn keep(&self, key: Key<'_>, entry: Entry) -> Receipt {
         if let Some(recovered) = &*self.recovered.load() {
             recovered.apply(key, entry.clone());
         }

@@ -226,7 +226,7 @@ impl Table {
 
     /// Takes the rows of another table over, where they are newer.
     #[allow(clippy::mutable_key_type)]
-    pub fn absorb(&self, other: &Table) {
+    pub fn merge(&self, other: &Table) {
         for (own, other) in self.stripes.iter().zip(&other.stripes) {
             let rows = std::mem::take(&mut *other.lock());
             let mut own = own.lock();

@@ -45,7 +45,7 @@ fn the_larger_version_wins_in_any_order() {
 }
 
 #[test]
-fn a_table_that_absorbs_another_has_the_newer_rows_of_both() {
+fn a_merged_table_has_the_newer_rows_of_both() {
     let (table, other) = (Table::default(), Table::default());
     let names: Vec<String> = (0..1000).map(|i| format!("key{i}")).collect();
     let keys: Vec<Key<'_>> = names.iter().map(|name| Key::new(name.as_bytes())).collect();
@@ -54,7 +54,7 @@ fn a_table_that_absorbs_another_has_the_newer_rows_of_both() {
     }
     table.apply(keys[2], entry(2, "older"));
     table.apply(keys[3], entry(9, "newer"));
-    table.absorb(&other);
+    table.merge(&other);
     assert_eq!((table.keys(), other.read(keys[7])), (1000, None));
     assert_eq!(table.read(keys[2]), Some(entry(3, "value")));
     assert_eq!(table.read(keys[3]), Some(entry(9, "newer")));

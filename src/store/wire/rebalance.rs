@@ -1,4 +1,5 @@
-//! The messages of a rebalance on the wire.
+//! The messages of a rebalance on the wire. Three fields keep the names that they were released with:
+//! `settlement` is the switch number, `lives` are processes, and `gave_up` says that the receiver is gone.
 
 use std::sync::Arc;
 
@@ -54,9 +55,9 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             seen_generation: status.seen_generation,
             replicas: status.replicas.map(|replicas| replicas as i32),
             sequence: Some(status.sequence as i64),
-            gave_up: Some(status.gave_up),
+            gave_up: Some(status.is_receiver_gone),
             stops_on_split: status.stops_on_split,
-            settlement: Some(status.settlement as i64),
+            settlement: Some(status.switch_number as i64),
             saved: status.recovered.as_ref().map(Into::into),
             is_forced: Some(status.is_forced),
         }
@@ -78,9 +79,9 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             seen_generation: status.seen_generation,
             replicas: status.replicas.and_then(|count| count.try_into().ok()),
             sequence: status.sequence.unwrap_or(0) as u64,
-            gave_up: status.gave_up.unwrap_or(false),
+            is_receiver_gone: status.gave_up.unwrap_or(false),
             stops_on_split: status.stops_on_split,
-            settlement: status.settlement.unwrap_or(0) as u64,
+            switch_number: status.settlement.unwrap_or(0) as u64,
             recovered: status.saved.map(Saved::try_from).transpose()?,
             is_forced: status.is_forced.unwrap_or(false),
         })
@@ -91,9 +92,9 @@ impl From<&Saved> for wire::Saved {
     fn from(saved: &Saved) -> wire::Saved {
         let placement = saved.placement.as_deref().map(members);
         wire::Saved {
-            lives: Some(saved.lives.iter().map(Into::into).collect()),
+            lives: Some(saved.processes.iter().map(Into::into).collect()),
             placement: Some(placement.unwrap_or_default()),
-            settlement: Some(saved.settlement as i64),
+            settlement: Some(saved.switch_number as i64),
         }
     }
 }
@@ -102,15 +103,15 @@ impl TryFrom<wire::Saved> for Saved {
     type Error = DecodeError;
 
     fn try_from(saved: wire::Saved) -> Result<Saved, DecodeError> {
-        let lives = saved.lives.unwrap_or_default();
+        let processes = saved.lives.unwrap_or_default();
         let members = saved.placement.unwrap_or_default();
-        if lives.len() + members.len() > MAX_SAVED_NODES {
+        if processes.len() + members.len() > MAX_SAVED_NODES {
             return Err(format!("more than {MAX_SAVED_NODES} saved members"));
         }
         Ok(Saved {
-            lives: nodes(lives)?,
+            processes: nodes(processes)?,
             placement: Some(placement(members)?).filter(|placement| !placement.is_empty()),
-            settlement: saved.settlement.unwrap_or(0) as u64,
+            switch_number: saved.settlement.unwrap_or(0) as u64,
         })
     }
 }
@@ -123,12 +124,15 @@ impl From<&PlacementHistory> for wire::PlacementHistory {
             read_placement_id: Some(history.read_placement_id as i64),
             replicas: Some(history.replicas as i32),
             stops_on_split: Some(history.stops_on_split),
-            settlement: Some(history.settlement as i64),
+            settlement: Some(history.switch_number as i64),
             restored: history
                 .restored
                 .as_ref()
                 .map(|from| members(&from.placement)),
-            restored_settlement: history.restored.as_ref().map(|from| from.settlement as i64),
+            restored_settlement: history
+                .restored
+                .as_ref()
+                .map(|from| from.switch_number as i64),
             restored_at: history.restored.as_ref().map(|from| from.at),
         }
     }
@@ -158,12 +162,12 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
         let restored = |members| {
             Ok::<_, DecodeError>(Restored {
                 placement: placement(members)?,
-                settlement: settlement.unwrap_or(0) as u64,
+                switch_number: settlement.unwrap_or(0) as u64,
                 at: at.unwrap_or(0),
             })
         };
         Ok(PlacementHistory {
-            settlement: history.settlement.unwrap_or(0) as u64,
+            switch_number: history.settlement.unwrap_or(0) as u64,
             restored: history.restored.map(restored).transpose()?,
             heard_at: 0,
             placements,

@@ -245,9 +245,9 @@ impl Primary {
         let begin = |index: &usize| self.outcomes.recent.begin(requests[*index].id, point, now);
         if let (Some((index, outcome)), Some(entry)) = (unmet, &before) {
             let id = requests[index].id;
-            let writes = KeyWrites::note(locked.key, ticket, entry.clone(), id, outcome);
+            let writes = KeyWrites::unmet(locked.key, ticket, entry.clone(), id, outcome);
             if begin(&index) {
-                return Some(Execution::of_note(writes, index, locked.lock));
+                return Some(Execution::of_unmet(writes, index, locked.lock));
             }
             self.view.return_ticket(writes.finish());
             return None;
@@ -332,7 +332,7 @@ impl Primary {
     fn check_room(&self, writes: &KeyWrites, used: &mut usize) -> Result<(), Refusal> {
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
             let routing = self.view.routing();
-            self.coordinator.full_owners.check(writes.key(), &routing)?;
+            self.coordinator.full_disks.check(writes.key(), &routing)?;
         }
         self.storage.check_room(used, writes.entries())
     }

@@ -71,7 +71,7 @@ impl Core {
         self.synod.accepted.as_ref().is_some_and(|(_, next)| {
             let is_free = |seat: &Seat| {
                 let has_ended =
-                    matches!(self.fates.get(&seat.node), Some(Fate::Exited | Fate::Lost));
+                    matches!(self.fates.get(&seat.node), Some(Fate::Ended | Fate::Lost));
                 next.seat(seat.voter).is_some()
                     || has_ended
                     || !self.leases.is_bound_to(now, seat.voter)

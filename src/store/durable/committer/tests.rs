@@ -81,11 +81,11 @@ fn what_waits_during_a_sync_shares_the_next_one() {
     let gate = engine.gate.lock();
     let first = disk.append([change("first", 1)]);
     until(|| engine.syncs.load(Relaxed) == 1);
-    let tickets: Vec<Ticket> = (0..100)
+    let receipts: Vec<Receipt> = (0..100)
         .map(|n| disk.append([change(&n.to_string(), 1)]))
         .collect();
     drop(gate);
-    assert!(disk.wait(first) && tickets.into_iter().all(|ticket| disk.wait(ticket)));
+    assert!(disk.wait(first) && receipts.into_iter().all(|receipt| disk.wait(receipt)));
     assert_eq!(engine.syncs.load(Relaxed), 2);
     assert_eq!(engine.rows.lock().len(), 101);
 }
@@ -95,9 +95,9 @@ fn nobody_continues_before_the_sync_has_ended() {
     let engine = Arc::new(Slow::default());
     let disk = disk(&engine, SyncMode::Always, 0);
     let gate = engine.gate.lock();
-    let ticket = disk.append([change("key", 1)]);
+    let receipt = disk.append([change("key", 1)]);
     let waits = disk.clone();
-    let waiter = thread::spawn(move || waits.wait(ticket));
+    let waiter = thread::spawn(move || waits.wait(receipt));
     until(|| engine.syncs.load(Relaxed) == 1);
     assert!(!waiter.is_finished());
     drop(gate);
@@ -123,10 +123,10 @@ fn a_disk_that_does_not_answer_ends_all_waits_and_the_end_does_not_wait_for_it()
     let patience = Duration::from_millis(50);
     let disk = patient_disk(&engine, SyncMode::Always, 0, patience);
     let gate = engine.gate.lock();
-    let ticket = disk.append([change("key", 1)]);
+    let receipt = disk.append([change("key", 1)]);
     let waits = disk.clone();
-    let other = thread::spawn(move || waits.wait(ticket));
-    assert!(!disk.wait(ticket) && !other.join().unwrap());
+    let other = thread::spawn(move || waits.wait(receipt));
+    assert!(!disk.wait(receipt) && !other.join().unwrap());
     assert!(disk.failure().is_some());
     disk.close();
     let failure = disk.failure().unwrap();
@@ -139,14 +139,14 @@ fn a_batch_waits_for_room_but_not_for_ever() {
     let engine = Arc::new(Slow::default());
     engine.is_full.store(true, Relaxed);
     let patient = disk(&engine, SyncMode::Always, 0);
-    let ticket = patient.append([change("key", 1)]);
+    let receipt = patient.append([change("key", 1)]);
     let hasty = patient_disk(&engine, SyncMode::Always, 0, Duration::from_millis(50));
     until(|| hasty.full().is_some());
     assert!(!hasty.wait(hasty.append([change("other", 1)])));
     assert!(hasty.failure().unwrap().contains("no room at all"));
     assert!(engine.rows.lock().is_empty());
     engine.is_full.store(false, Relaxed);
-    assert!(patient.wait(ticket) && patient.full().is_none());
+    assert!(patient.wait(receipt) && patient.full().is_none());
 }
 
 #[test]

@@ -8,12 +8,12 @@ fn node(port: u16, generation: i64) -> NodeId {
     NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)
 }
 
-/// What a node of that life has saved of a placement of these.
-fn saved(life: &NodeId, placement: &[&NodeId], settlement: u64) -> Saved {
+/// What a node of that process has saved of a placement of these.
+fn saved(process: &NodeId, placement: &[&NodeId], switch_number: u64) -> Saved {
     Saved {
-        lives: vec![life.clone()],
+        processes: vec![process.clone()],
         placement: Some(Arc::new(Placement::new(placement.iter().copied().cloned()))),
-        settlement,
+        switch_number,
     }
 }
 
@@ -37,8 +37,8 @@ fn ask(asker: &mut Rebalance, asked: &Rebalance) {
     asker.on_status(Some(asked_at), status, asked.history());
     for _ in 0..3 {
         asker.on_published();
-        if asker.must_absorb().is_some() {
-            asker.on_absorbed(false);
+        if asker.must_reload().is_some() {
+            asker.on_reloaded(false);
         }
         for (source, _) in asker.pulls() {
             asker.pulled(asker.attempt_id(), &source, None);
@@ -94,9 +94,9 @@ fn more_than_half_of_the_newest_placement_restore_it_and_others_offer_nothing() 
     }
     for rebalance in [&first, &second, &away] {
         assert!(rebalance.is_settled() && rebalance.is_serving());
-        assert_eq!(rebalance.settlement, 3);
+        assert_eq!(rebalance.switch_number, 3);
         let storage = rebalance.storage.as_ref().unwrap();
-        assert_eq!(storage.saved.lives, std::slice::from_ref(&rebalance.me));
+        assert_eq!(storage.saved.processes, std::slice::from_ref(&rebalance.me));
     }
 }
 
@@ -108,7 +108,7 @@ fn a_node_switches_only_when_that_is_saved() {
     alone.on_published();
     assert_eq!(alone.phase(), Phase::Drained);
     let synced = alone.wanted_save().unwrap();
-    assert_eq!(synced.lives, std::slice::from_ref(&me));
+    assert_eq!(synced.processes, std::slice::from_ref(&me));
     assert!(synced.placement.is_none());
     alone.on_saved(synced);
     assert_eq!(alone.phase(), Phase::Synced);
@@ -145,12 +145,12 @@ fn what_was_saved_after_the_placement_that_was_restored_is_offered() {
         live: live.iter().copied().cloned().collect(),
         leaving: BTreeSet::new(),
     });
-    let later = |settlement| Some(saved(&two, &[&two, &three], settlement));
-    for (settlement, is_offered) in [(5, true), (9, true), (4, false)] {
-        let mut second = started(&two_again, &live, later(settlement));
+    let later = |switch_number| Some(saved(&two, &[&two, &three], switch_number));
+    for (switch_number, is_offered) in [(5, true), (9, true), (4, false)] {
+        let mut second = started(&two_again, &live, later(switch_number));
         let (asked_at, status) = (second.isolations(), first.status_for(&second.me));
         second.on_status(Some(asked_at), status, first.history());
-        let is_all = matches!(second.must_absorb(), Some(Absorb::All));
+        let is_all = matches!(second.must_reload(), Some(Reload::All));
         assert_eq!((is_all, second.offers_all()), (is_offered, is_offered));
     }
     // It has been a member since, and has died again.
@@ -158,5 +158,5 @@ fn what_was_saved_after_the_placement_that_was_restored_is_offered() {
     let mut returned = started(&node(2, 30), &live, Some(since));
     let (asked_at, status) = (returned.isolations(), first.status_for(&returned.me));
     returned.on_status(Some(asked_at), status, first.history());
-    assert!(returned.must_absorb().is_none() && !returned.offers_all());
+    assert!(returned.must_reload().is_none() && !returned.offers_all());
 }

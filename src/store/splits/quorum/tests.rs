@@ -66,15 +66,15 @@ fn the_older_of_the_confirmations_that_are_needed_counts() {
 #[test]
 fn a_member_that_was_confirmed_must_have_stopped_before_another_placement_is() {
     let (five, three) = (routing(&[1, 2, 3, 4, 5]), routing(&[1, 2, 3]));
-    let (silent, ended) = ([node(4).location], []);
+    let (out_of_reach, ended) = ([node(4).location], []);
     let mut quorum = Quorum::default();
     let ids = (five.current().id(), three.current().id());
     assert!(quorum.confirm(1_000, (&node(4), ids.0), &five, &[]));
     let asked = (&node(2), ids.1);
-    assert!(!quorum.confirm(1_000 + LEASE_MS - 1, asked, &three, &silent));
-    assert_eq!(quorum.until(1_000 + LEASE_MS - 1, &three, &silent), 0);
+    assert!(!quorum.confirm(1_000 + LEASE_MS - 1, asked, &three, &out_of_reach));
+    assert_eq!(quorum.until(1_000 + LEASE_MS - 1, &three, &out_of_reach), 0);
     assert!(quorum.confirm(1_001, asked, &three, &ended), "it has ended");
-    assert!(quorum.confirm(1_000 + LEASE_MS, asked, &three, &silent));
+    assert!(quorum.confirm(1_000 + LEASE_MS, asked, &three, &out_of_reach));
     let other = (&node(4), ids.0);
     assert!(
         !quorum.confirm(9_000, other, &three, &[]),
@@ -95,14 +95,14 @@ fn a_node_is_confirmed_while_it_leaves_and_needs_nobody_when_it_is_the_last_one(
 #[test]
 fn what_was_confirmed_with_a_member_that_is_silent_now_does_not_count_without_it() {
     let (five, three) = (routing(&[1, 2, 3, 4, 5]), routing(&[1, 2, 3]));
-    let silent = [node(4), node(5)].map(|node| node.location);
+    let out_of_reach = [node(4), node(5)].map(|node| node.location);
     let mut quorum = confirmed_by(&[2, 3], 1_000, &five);
     assert_eq!(
         quorum.until(1_100, &three, &[]),
         1_000 + LEASE_MS,
         "they have left"
     );
-    assert_eq!(quorum.until(1_100, &three, &silent), 0);
+    assert_eq!(quorum.until(1_100, &three, &out_of_reach), 0);
     quorum.record(1_200, node(2), three.current().clone());
-    assert_eq!(quorum.until(1_300, &three, &silent), 1_200 + LEASE_MS);
+    assert_eq!(quorum.until(1_300, &three, &out_of_reach), 1_200 + LEASE_MS);
 }
