@@ -4,11 +4,13 @@
 //! Messages are in the format of Protocol Buffers: fields, each a tag and a value. The numbers of
 //! fields are those of etcd's `rpc.proto` and `kv.proto`.
 
+mod grpc;
+
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 
+use self::grpc::GrpcConnection;
 use crate::connection::{Answer, Connection, Opened, check_size, open};
-use crate::grpc::GrpcConnection;
 use crate::keys::KeyBytes;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";

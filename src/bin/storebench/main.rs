@@ -6,7 +6,6 @@ mod connection;
 mod contender;
 mod echo;
 mod etcd;
-mod grpc;
 mod keys;
 mod line_protocol;
 mod options;
