@@ -13,7 +13,7 @@
 //! half of the members gave. No node learns of a configuration without it before that time is over:
 //!
 //! 1. A member that has accepted a successor grants nothing more, not even to itself.
-//! 2. Its vote counts only when its grants to all whom that successor drops have expired. Every quorum
+//! 2. If the successor drops nodes, its vote counts only after its grants to them have expired. Every quorum
 //!    shares a member with every majority, so their leases of this epoch have expired then.
 //! 3. A member that learns a configuration, or starts, acts as if it had just granted to all. That covers
 //!    the leases of earlier epochs, and what it has forgotten.
@@ -30,7 +30,7 @@
 //! # Older programs
 //!
 //! A node without a configuration, or with one without seats, is *dormant*: its store follows gossip and
-//! the older [`quorum`](super::quorum). A settled placement whose members all send reports becomes the first
+//! the older [`quorum`](super::splits::quorum). A settled placement whose members all send reports becomes the first
 //! configuration of an era. When an older program joins, the members choose to be dormant again.
 //!
 //! # Why not Raft

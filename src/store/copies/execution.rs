@@ -4,7 +4,7 @@ use super::key_writes::KeyWrites;
 use crate::store::durable::committer::Receipt;
 use crate::store::durable::row::Change;
 use crate::store::placement::NodeId;
-use crate::store::storage::key_locks::WriteGuard;
+use crate::store::storage::key_locks::KeyGuard;
 use crate::sys::Instant;
 
 /// Writes of one key in progress.
@@ -15,7 +15,7 @@ pub(crate) struct Execution {
     /// The indexes of the requests.
     pub indexes: Vec<usize>,
     /// None for a replay.
-    pub lock: Option<WriteGuard>,
+    pub lock: Option<KeyGuard>,
     /// The version that is on its way to disk here, with its place in the order.
     pub appended: (i64, Receipt),
     /// Of a replay: who coordinated the write, and its number there.
@@ -37,7 +37,7 @@ impl Execution {
     }
 
     /// Tells the owners of a locked key the outcome of the request with that index.
-    pub fn of_unmet(writes: KeyWrites, index: usize, lock: WriteGuard) -> Execution {
+    pub fn of_unmet(writes: KeyWrites, index: usize, lock: KeyGuard) -> Execution {
         Execution {
             appended: Default::default(),
             writes,

@@ -1,7 +1,7 @@
 //! `FullDisks`: the other nodes whose disks are full, so that a primary refuses values before it sends them.
 //!
-//! An owner's own rejection does not protect its disk. It must keep the undo of the write, which has the
-//! value from before, and in a rebalance the write itself, which cannot be undone then.
+//! An owner's own rejection does not protect its disk. It must still keep the undo of the write, which
+//! has the old value. During a rebalance there is no undo, so it must keep the new value.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Which writes must not be executed, because an attempt has had its result already, or may have.
 //!
 //! A primary knows what became of the writes of its keys ([`recent_writes`](super::recent_writes)), as
-//! soon as it has copied what it owns. Only before that, and when a sender has turned to it from another
-//! process, which may still execute the write, it asks all other nodes.
+//! soon as it has copied what it owns. It asks all other nodes in two cases: it still copies its keys, or
+//! the write first went to another process, which may still execute it.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,11 +1,10 @@
 //! `RecentWrites`: what became of recent writes, by their ids, so that none runs twice.
 //!
-//! A write has one id in all attempts to bring it to its primary. The primary and every owner
-//! that gets a copy remember the id. An attempt that arrives after another one had effect is
-//! answered with the first result. The idea is that of RIFL (Lee et al., "Implementing
-//! Linearizability at Large Scale and Low Latency", SOSP 2015), with a time instead of
-//! acknowledgements to bound the memory: no attempt is made as long after the first as
-//! it is remembered.
+//! A write has one id in all attempts to bring it to its primary. The primary and every owner that gets a
+//! copy remember the id. An attempt that arrives after another one had effect is answered with the first
+//! result. The idea is that of RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low
+//! Latency", SOSP 2015), with a time instead of acknowledgements to bound the memory: retries stop before
+//! the result is forgotten.
 //!
 //! What became of a write belongs to its key and moves with it: a new owner gets it from the node that
 //! the key is copied from. So each record has the place of its key on the ring.

@@ -5,9 +5,10 @@
 //! it copies keys from, after the keys: since then it is an owner for all that write them.
 //!
 //! On disk is only the last write of each key. When a network starts again from its disks, what one of
-//! them has may have been replaced on others before it was acknowledged. So a node believes its disk, and
-//! those of others, if a key still has the version of that write when the node has copied all keys. Then
-//! nobody may know a write that began before the network started again: it is not made once more.
+//! them has may have been replaced on others before it was acknowledged. So a node first copies all its
+//! keys. Then it counts a write from any disk as successful only if the key still has that write's
+//! version. The results of other writes from before the restart are lost, so their retries are not
+//! executed.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -8,14 +8,14 @@
 //!
 //! A node without an admitted peer waits until enough members of the newest placement that it hears of
 //! are there: all but N−1, so that every key has a copy among them, and more than half, because the
-//! others may have gone on without them. Then the first node starts a new list. Those that hold what
-//! was acknowledged offer all of it, as after a split, and the larger version of each key wins. So do
-//! those that come within an hour afterwards, if what they saved is no older: the network may have been
-//! restored without the last that were left of it.
+//! others may have gone on without them. Then the first node starts a new list. Those that hold what was
+//! acknowledged offer all of it, as after a split, and the larger version of each key wins. A node that
+//! returns within an hour offers its entries too, unless its saved placement is older. It may have been
+//! among the last ones that ran.
 //!
-//! Where a member is admitted otherwise, the network runs, and what it has counts: it has copied what
-//! the node had. Not the keys of which no owner is left that the node knew: these it offers, if it was
-//! away for less than an hour. Deletions are remembered for longer.
+//! Where a member is admitted otherwise, the network runs, and what it has counts: it has copied what the
+//! node had. There is one exception. If all owners that it knew for a key are gone, a node that was away
+//! for less than an hour offers its own copy. Deletions are remembered for longer.
 
 use std::sync::Arc;
 

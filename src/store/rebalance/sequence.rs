@@ -1,5 +1,4 @@
-//! `WriteSequence`: gives the writes that one process coordinates their numbers and versions, and
-//! knows which are finished.
+//! `WriteSequence`: numbers the writes that one process coordinates, and knows which are finished.
 //!
 //! A write is finished when all owners have the same of it for good: its entry, or the one that
 //! undoes it. Until then owners must not show their copies.

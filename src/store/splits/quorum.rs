@@ -1,12 +1,12 @@
 //! `Quorum`: how `--on-split stop` works while a member runs a program without
 //! [`consensus`](crate::store::consensus). A node serves only while more than half of the members confirm it.
 //!
-//! A node asks the other members several times a second. One confirms that it has the same
-//! placement, and so promises for [`LEASE_MS`] to confirm no node that has gone on without the
-//! one that asked. More than half must have confirmed lately, of each placement on the node's list
-//! (as in Raft's joint consensus: Ongaro and Ousterhout, 2014, section 6). Members whose process
-//! has ended or has left do not count. So of two sides of a split one serves at most, and it
-//! starts to go on without the other when no confirmation of the other counts any more.
+//! A node asks the other members several times a second. One confirms that it has the same placement, and
+//! so promises for [`LEASE_MS`] to confirm no node that has gone on without the one that asked. More than
+//! half must have confirmed lately, of each placement on the node's list (as in Raft's joint consensus:
+//! Ongaro and Ousterhout, 2014, section 6). Members whose process has ended or has left do not count. So
+//! at most one side of a split serves. It goes on alone only after the confirmations that were given to
+//! the other side have expired.
 //!
 //! Only the rates of the clocks matter, not what they show.
 

@@ -1,4 +1,4 @@
-//! `WriteLocks`: writes of one key follow one another; writes of different keys do not wait
+//! `KeyLocks`: writes of one key follow one another; writes of different keys do not wait
 //! for each other.
 //!
 //! Each key has a lock of its own while it is written, so a batch stops no other keys,
@@ -15,7 +15,7 @@ const SHARDS: usize = 64;
 
 /// The keys that are being written. A cheap handle.
 #[derive(Clone)]
-pub(crate) struct WriteLocks {
+pub(crate) struct KeyLocks {
     shards: Arc<Vec<Shard>>,
 }
 
@@ -28,26 +28,26 @@ struct Shard {
 }
 
 /// A locked key. It is unlocked when this is dropped, by any thread.
-pub(crate) struct WriteGuard {
-    locks: WriteLocks,
+pub(crate) struct KeyGuard {
+    locks: KeyLocks,
     point: u32,
     key: Vec<u8>,
 }
 
-impl Default for WriteLocks {
-    fn default() -> WriteLocks {
+impl Default for KeyLocks {
+    fn default() -> KeyLocks {
         let shards = (0..SHARDS).map(|_| Shard::default()).collect();
-        WriteLocks {
+        KeyLocks {
             shards: Arc::new(shards),
         }
     }
 }
 
-impl WriteLocks {
+impl KeyLocks {
     /// Locks a key. Blocks until then, or until the deadline: then None.
     ///
     /// Who locks several keys takes them in their order, so that no two wait for each other.
-    pub fn lock(&self, key: Key<'_>, deadline: Instant) -> Option<WriteGuard> {
+    pub fn lock(&self, key: Key<'_>, deadline: Instant) -> Option<KeyGuard> {
         let shard = self.shard(key.point);
         let mut locked = shard.locked.lock();
         let is_locked = |locked: &mut HashMap<Vec<u8>, i64>| locked.contains_key(key.bytes);
@@ -55,7 +55,7 @@ impl WriteLocks {
             return None;
         }
         locked.insert(key.bytes.to_vec(), 0);
-        Some(WriteGuard {
+        Some(KeyGuard {
             locks: self.clone(),
             point: key.point,
             key: key.bytes.to_vec(),
@@ -73,7 +73,7 @@ impl WriteLocks {
     }
 }
 
-impl WriteGuard {
+impl KeyGuard {
     /// A write of the key has this version.
     pub fn set_version(&self, version: i64) {
         let mut locked = self.locks.shard(self.point).locked.lock();
@@ -83,7 +83,7 @@ impl WriteGuard {
     }
 }
 
-impl Drop for WriteGuard {
+impl Drop for KeyGuard {
     fn drop(&mut self) {
         let shard = self.locks.shard(self.point);
         shard.locked.lock().remove(&self.key);
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_key_is_locked_once_at_a_time_and_others_are_free() {
-        let locks = WriteLocks::default();
+        let locks = KeyLocks::default();
         let [a, b] = [b"a", b"b"].map(|bytes| Key::new(bytes));
         let held = locks.lock(a, Instant::now()).unwrap();
         assert!(locks.lock(b, Instant::now()).is_some());
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn many_threads_that_lock_overlapping_keys_all_finish() {
-        let locks = WriteLocks::default();
+        let locks = KeyLocks::default();
         let names: Vec<String> = (0..8).map(|number| number.to_string()).collect();
         let active: Vec<AtomicUsize> = names.iter().map(|_| AtomicUsize::new(0)).collect();
         thread::scope(|scope| {
@@ -130,7 +130,7 @@ mod tests {
                         keys.dedup();
                         let deadline = Instant::now() + LONG;
                         let lock = |key: &Key<'_>| locks.lock(*key, deadline).unwrap();
-                        let _held: Vec<WriteGuard> = keys.iter().map(lock).collect();
+                        let _held: Vec<KeyGuard> = keys.iter().map(lock).collect();
                         assert_eq!(active[number].fetch_add(1, SeqCst), 0);
                         active[number].fetch_sub(1, SeqCst);
                     }

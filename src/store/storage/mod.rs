@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use arc_swap::ArcSwapOption;
 
-use self::key_locks::WriteLocks;
+use self::key_locks::KeyLocks;
 use self::unfinished_copies::UnfinishedCopies;
 use crate::error::Error;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
@@ -28,7 +28,7 @@ use crate::store::versions::Entry;
 pub(crate) struct Storage {
     pub table: Arc<Table>,
     /// The keys that this node is writing as their primary.
-    pub locks: WriteLocks,
+    pub locks: KeyLocks,
     /// The copies in the table that may not be read yet.
     pub unfinished: UnfinishedCopies,
     /// What was on disk when this process started. None when that is not needed any more.

@@ -19,7 +19,7 @@ use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::WriteTicket;
 use crate::store::request::{Condition, PendingWrite, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
-use crate::store::storage::key_locks::WriteGuard;
+use crate::store::storage::key_locks::KeyGuard;
 use crate::store::types::Refusal;
 use crate::store::versions::Entry;
 use crate::sys::Instant;
@@ -46,7 +46,7 @@ struct LockedKey<'a> {
     key: Key<'a>,
     /// Their indexes in the batch.
     indexes: Vec<usize>,
-    lock: WriteGuard,
+    lock: KeyGuard,
 }
 
 /// Requests whose writes have begun.
