@@ -18,7 +18,7 @@ use common::network::{
     added, all_agree, all_log, free_port, log_positions, print_time, removed, spawn_joiner,
     start_network,
 };
-use common::{NodeProcess, SOON, program, resident_kilobytes, run};
+use common::{NodeProcess, SOON, anonymous_kilobytes, program, resident_kilobytes, run};
 
 /// The number of nodes of the large network.
 const NODES: usize = 50;
@@ -202,9 +202,15 @@ fn check_processor_time(nodes: &[NodeProcess]) {
     check_memory(nodes);
 }
 
+/// Four fifths of what is resident are pages of the program, which all nodes share. How many of them the
+/// kernel maps varies by 0.8 MB with the page cache and the random addresses. So the bound for all memory
+/// is for the median node, and each node has a bound for its own.
 fn check_memory(nodes: &[NodeProcess]) {
-    let largest = nodes.iter().map(resident_kilobytes).max().unwrap();
-    eprintln!("a node has up to {largest} kB resident");
+    let mut resident: Vec<u64> = nodes.iter().map(resident_kilobytes).collect();
+    resident.sort_unstable();
+    let (median, largest) = (resident[nodes.len() / 2], resident[nodes.len() - 1]);
+    let own = nodes.iter().map(anonymous_kilobytes).max().unwrap();
+    eprintln!("a node has {median} kB resident, up to {largest} kB, and up to {own} kB of its own");
     // The bound is for two cores. The allocator keeps up to eight heaps for each core, of
     // about 100 kB each, after as many threads have run at the same time.
     let cores = thread::available_parallelism().map_or(2, usize::from) as u64;
@@ -212,10 +218,8 @@ fn check_memory(nodes: &[NodeProcess]) {
     // It is for a release build. Of a debug build, half a megabyte more is resident.
     let unoptimized = if cfg!(debug_assertions) { 512 } else { 0 };
     let bound = 6 * 1024 + heaps + unoptimized;
-    assert!(
-        largest < bound,
-        "a node has {largest} kB resident of {bound}"
-    );
+    assert!(median < bound, "{median} kB resident of {bound}");
+    assert!(own < 3 * 1024 + heaps, "a node has {own} kB of its own");
 }
 
 /// The processor time of all threads that the node has had.

@@ -333,6 +333,11 @@ pub fn resident_kilobytes(node: &NodeProcess) -> u64 {
     memory_kilobytes(node, "VmRSS")
 }
 
+/// The part of that which no other process shares: heaps and stacks.
+pub fn anonymous_kilobytes(node: &NodeProcess) -> u64 {
+    memory_kilobytes(node, "RssAnon")
+}
+
 /// The largest resident memory that the node ever had.
 pub fn peak_kilobytes(node: &NodeProcess) -> u64 {
     memory_kilobytes(node, "VmHWM")
