@@ -193,7 +193,7 @@ impl Node {
             if let Some((peer, gossip)) = waits {
                 self.shared.state.lock().joins = Some(peer.clone());
                 let why = format!("{peer} has not joined a network yet: it waits for a peer too");
-                if self.is_first_of_circle(gossip) {
+                if self.is_first_of_circle(gossip) && self.claim_founding(peer) {
                     return Ok(None);
                 }
                 failure = Some(Error::NoPeer(why));
@@ -222,6 +222,14 @@ impl Node {
         if state.joins.as_ref() == Some(self.location()) {
             state.joins = Some(peer.clone());
         }
+    }
+
+    /// Opens the circle, so that a node which comes later finds none. Is this node the first of it still?
+    /// Of two that claim at once, one sees the claim of the other.
+    fn claim_founding(&self, peer: &Location) -> bool {
+        self.shared.state.lock().joins = Some(self.location().clone());
+        self.state_of(peer)
+            .is_ok_and(|gossip| self.is_first_of_circle(gossip))
     }
 
     /// Does a peer that waits for another one wait for this node in the end, and is this the first

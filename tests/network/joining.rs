@@ -232,6 +232,20 @@ fn three_nodes_with_the_same_list_of_peers_are_one_network_and_each_returns_to_i
 }
 
 #[test]
+fn a_first_node_by_address_that_starts_last_founds_no_second_network() {
+    let mut ports = [(); 3].map(|()| free_port());
+    ports.sort();
+    let list = ports.each_ref().map(|port| at(port)).join(",");
+    let spawn =
+        |index: usize| NodeProcess::spawn("storeserver", &["-p", &ports[index], "-h", &list]);
+    let [second, third] = [1, 2].map(spawn);
+    second.wait_for("for members that know this address");
+    let mut nodes = [spawn(0), second, third];
+    nodes.iter_mut().for_each(NodeProcess::wait_until_it_serves);
+    wait_for_members(&nodes[0], nodes.iter().map(NodeProcess::at).collect());
+}
+
+#[test]
 fn each_of_several_peers_is_waited_for() {
     let (late, never) = (free_port(), free_port());
     let peers = format!("{},{}", at(&never), at(&late));
