@@ -25,7 +25,7 @@
 //! `state_machine` takes these steps. The other files add to it: `admission` of a new node, the `status`
 //! of others, the `transfer` of keys, a `restore` from disks, and members that are `agreed` upon.
 //!
-//! Assumption: a member that was declared down is down, or returns as another [`NodeId`]. A
+//! Assumption: a member that was declared down is down, or returns as another `NodeId`. A
 //! network split breaks it: both sides go on. When they meet, the nodes that were declared
 //! down rejoin and offer all they hold; the larger version of each key wins. With `--on-split stop`
 //! the members are agreed upon, and the assumption holds (`agreed`).
