@@ -86,7 +86,11 @@ impl Writer {
         value: Option<&[u8]>,
         if_version: Option<i64>,
     ) -> Written {
-        let mut request = self.request((key.to_vec(), value.map(|value| Value::of(key, value))));
+        // Before anything is copied.
+        let length = value.map_or(0, <[u8]>::len);
+        self.limits.check(key.len(), length, 0, 0)?;
+        let value = value.map(|value| Value::of(key, value));
+        let mut request = self.request((key.to_vec(), value));
         request.condition = if_version.map(Condition::Version);
         self.write_requests(vec![request])?.swap_remove(0)
     }
