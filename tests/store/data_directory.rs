@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::load::rounds;
-use crate::common::{ended, run};
+use crate::common::{SOON, ended, eventually, run};
 use crate::durable::{Durable, put, value};
 use parking_lot::Mutex;
 use thrifty_p2p::store::durable::directory::Directory;
@@ -176,11 +176,19 @@ fn half_synced() -> (tempfile::TempDir, PathBuf) {
         }
     }
     drop(directory);
+    wait_until_unlocked(data.path());
     let journal = data.path().join("rows/0.jnl");
     // Without most of its zeros.
     let file = fs::File::options().write(true).open(&journal).unwrap();
     file.set_len(4_096).unwrap();
     (data, journal)
+}
+
+/// A child that another test is starting shares the locks of this process until its `exec`.
+fn wait_until_unlocked(data: &Path) {
+    let lock = fs::File::open(data.join("lock")).unwrap();
+    eventually("the lock is free", SOON, || lock.try_lock().is_ok());
+    lock.unlock().unwrap();
 }
 
 fn flip_key(journal: &Path, key: &[u8]) {
@@ -195,6 +203,7 @@ fn is_left_alone(data: &Path, words: &str) {
     let opened = Directory::open(data, SyncMode::Interval, None);
     let why = opened.err().expect("it is refused").to_string();
     assert!(why.contains(words) && files(data) == before, "{why}");
+    wait_until_unlocked(data);
 }
 
 #[test]
