@@ -108,6 +108,8 @@ struct Copy {
     9: bool differs,
     /** As in `ReadResult`. */
     10: optional i64 expires_at,
+    /** The newest version that the sender knew before. Writes between the two were skipped. */
+    11: optional i64 replaces,
 }
 
 /** A copy that an owner did not keep: its index among those sent, from 0, and why. */

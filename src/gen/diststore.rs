@@ -874,10 +874,12 @@ pub struct Copy {
   pub differs: Option<bool>,
   /// As in `ReadResult`.
   pub expires_at: Option<i64>,
+  /// The newest version that the sender knew before. Writes between the two were skipped.
+  pub replaces: Option<i64>,
 }
 
 impl Copy {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10>(key: F1, value: F2, version: F3, sequence: F4, id: F5, existed: F6, is_undo: F7, must_keep: F8, differs: F9, expires_at: F10) -> Copy where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<WriteId>>, F6: Into<Option<bool>>, F7: Into<Option<bool>>, F8: Into<Option<bool>>, F9: Into<Option<bool>>, F10: Into<Option<i64>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11>(key: F1, value: F2, version: F3, sequence: F4, id: F5, existed: F6, is_undo: F7, must_keep: F8, differs: F9, expires_at: F10, replaces: F11) -> Copy where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<WriteId>>, F6: Into<Option<bool>>, F7: Into<Option<bool>>, F8: Into<Option<bool>>, F9: Into<Option<bool>>, F10: Into<Option<i64>>, F11: Into<Option<i64>> {
     Copy {
       key: key.into(),
       value: value.into(),
@@ -889,6 +891,7 @@ impl Copy {
       must_keep: must_keep.into(),
       differs: differs.into(),
       expires_at: expires_at.into(),
+      replaces: replaces.into(),
     }
   }
 }
@@ -906,6 +909,7 @@ impl TSerializable for Copy {
     let mut f_8: Option<bool> = Some(false);
     let mut f_9: Option<bool> = Some(false);
     let mut f_10: Option<i64> = None;
+    let mut f_11: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -953,6 +957,10 @@ impl TSerializable for Copy {
           let val = i_prot.read_i64()?;
           f_10 = Some(val);
         },
+        11 => {
+          let val = i_prot.read_i64()?;
+          f_11 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -971,6 +979,7 @@ impl TSerializable for Copy {
       must_keep: f_8,
       differs: f_9,
       expires_at: f_10,
+      replaces: f_11,
     };
     Ok(ret)
   }
@@ -1027,6 +1036,11 @@ impl TSerializable for Copy {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.replaces {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 11))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -1045,6 +1059,7 @@ impl Default for Copy {
       must_keep: Some(false),
       differs: Some(false),
       expires_at: Some(0),
+      replaces: Some(0),
     }
   }
 }

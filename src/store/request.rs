@@ -232,6 +232,8 @@ pub struct PendingWrite {
     pub sequence: i64,
     /// What the owners get.
     pub entry: Entry,
+    /// The newest version that its primary knew before, if that has told it.
+    pub replaces: Option<i64>,
     /// What its caller gets.
     pub outcome: WriteOutcome,
     /// An owner must keep it whether it has room or not.

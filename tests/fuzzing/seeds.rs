@@ -141,6 +141,7 @@ fn copy(value: Option<Vec<u8>>) -> Copy {
         false,
         false,
         EXPIRES_AT,
+        VERSION - 1,
     )
 }
 

@@ -16,6 +16,7 @@ use crate::store::cluster::view::View;
 use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
 use crate::store::once::duplicates::Outcomes;
+use crate::store::once::skipped::Skipped;
 use crate::store::placement::NodeId;
 use crate::store::request::WriteReply;
 use crate::store::splits::losses::SplitLosses;
@@ -87,7 +88,10 @@ impl Coordinator {
 
     /// Sends what owners lack, to all owners at the same time. False if one did not reply.
     pub(super) fn replicate_round(&self, open: &mut [Execution]) -> bool {
-        open.iter().for_each(Execution::publish_version);
+        for execution in open.iter_mut() {
+            execution.publish_version(&self.storage.table);
+            execution.check_id(&self.outcomes);
+        }
         // They come to disk here while the copies are on their way.
         let durable = self.append(open);
         let routing = self.view.routing().clone();
@@ -171,7 +175,9 @@ impl Coordinator {
                 continue;
             }
             let own = self.storage.table.version(execution.writes.key());
-            execution.writes.on_own(own.unwrap_or_default());
+            let own = own.unwrap_or_default();
+            execution.writes.on_own(own);
+            execution.check_id(&self.outcomes);
             let has_all = execution.writes.targets(&routing).is_empty();
             let may_finish = routing.may_finish(execution.writes.ticket());
             if has_all && execution.writes.is_superseded() {
@@ -179,11 +185,12 @@ impl Coordinator {
                 open.extend(on_superseded(
                     &self.view,
                     &self.storage,
+                    &self.outcomes,
                     execution,
                     &routing,
                 ));
             } else if has_all && may_finish && self.view.is_current(&routing) {
-                self.finish(execution, replies);
+                self.finish(execution, own, replies);
             } else {
                 open.push(execution);
             }
@@ -197,8 +204,8 @@ impl Coordinator {
         }
     }
 
-    /// Takes writes into effect here, remembers their ids, and lets others show them.
-    fn finish(&self, execution: Execution, replies: &mut [WriteReply]) {
+    /// Takes writes into effect here, over the `own` version, remembers their ids, and lets others show them.
+    fn finish(&self, execution: Execution, own: i64, replies: &mut [WriteReply]) {
         let writes = &execution.writes;
         let key = writes.key();
         // The copy of what a legacy node has is conditional, and was not put there.
@@ -209,6 +216,9 @@ impl Coordinator {
             end_replay(&self.storage, &execution);
         } else if let Some(last) = writes.last() {
             self.storage.table.apply(key, last.clone());
+            let replaces = writes.writes()[0].replaces;
+            let skipped = Skipped::between(key, replaces, own, last.version);
+            self.outcomes.forget(skipped.as_slice());
         }
         let now = self.view.clock_ms();
         for (nth, write) in writes.writes().iter().enumerate() {

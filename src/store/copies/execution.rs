@@ -3,8 +3,10 @@
 use super::key_writes::KeyWrites;
 use crate::store::durable::committer::Receipt;
 use crate::store::durable::row::Change;
+use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::KeyGuard;
+use crate::store::table::Table;
 use crate::sys::Instant;
 
 /// Writes of one key in progress.
@@ -50,11 +52,21 @@ impl Execution {
 
     /// Publishes the version that is being written: a copy of another process with a smaller one is
     /// told so, because this one may be undone by what the key had before.
-    pub fn publish_version(&self) {
+    pub fn publish_version(&mut self, table: &Table) {
         if let (Some(lock), Some(last)) = (&self.lock, self.writes.last())
             && !self.writes.is_replay()
         {
             lock.set_version(last.version);
+            let own = table.version(self.writes.key());
+            self.writes.follow(own.unwrap_or_default());
+        }
+    }
+
+    /// A replay does not spread the outcome of a write that was skipped.
+    pub fn check_id(&mut self, outcomes: &Outcomes) {
+        if self.replay_of.is_some() {
+            self.writes
+                .drop_id_if(|id, outcome| outcomes.was_skipped(id, outcome));
         }
     }
 

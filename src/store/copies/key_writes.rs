@@ -85,6 +85,7 @@ impl KeyWrites {
             id: copy.id,
             sequence: ticket.sequence().begin(),
             entry,
+            replaces: copy.replaces,
             outcome: copy.outcome,
             must_keep: true,
         };
@@ -106,6 +107,7 @@ impl KeyWrites {
         let copy = UnfinishedCopy {
             key: key.bytes.to_vec(),
             version: entry.version,
+            replaces: None,
             id: Some(id),
             outcome,
         };
@@ -146,6 +148,21 @@ impl KeyWrites {
     /// The entry that stays: that of the last write.
     pub fn last(&self) -> Option<&Entry> {
         self.writes.last().map(|write| &write.entry)
+    }
+
+    /// This process has that version of the key, and keeps no more copies that are older than these writes.
+    /// One with a condition follows only what it has read.
+    pub fn follow(&mut self, version: i64) {
+        for write in self.writes.iter_mut().filter(|_| !self.is_conditional) {
+            write.replaces = write.replaces.max(Some(version));
+        }
+    }
+
+    /// A replay goes on without the id of its write if that `was_skipped`.
+    pub fn drop_id_if(&mut self, was_skipped: impl Fn(WriteId, WriteOutcome) -> bool) {
+        for write in &mut self.writes {
+            write.id.take_if(|id| was_skipped(*id, write.outcome));
+        }
     }
 
     /// The ticket, by which the rebalance counts these writes.
@@ -299,7 +316,7 @@ impl KeyWrites {
             write.outcome.version = entry.version;
             // Of another write only the entry is known.
             write.id = write.id.filter(|_| write.outcome.is_undone);
-            write.entry = entry;
+            (write.entry, write.replaces) = (entry, None);
         }
         self.kept_by.clear();
         self.has_overtaken = false;

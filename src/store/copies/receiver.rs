@@ -7,6 +7,7 @@ use crate::diststore::{self as wire, Rejection, ReplicateResult};
 use crate::store::cluster::view::View;
 use crate::store::durable::row::Change;
 use crate::store::once::duplicates::Outcomes;
+use crate::store::once::skipped::Skipped;
 use crate::store::placement::{Key, NodeId};
 use crate::store::splits::losses::SplitLosses;
 use crate::store::storage::Storage;
@@ -75,9 +76,11 @@ impl CopyReceiver {
             // Before the copies are applied: a sweep then sees this, or has ended before.
             *self.stale_write_at.lock() = Some(Instant::now());
         }
-        let (mut changes, mut rejections) = (Vec::new(), Vec::new());
+        let (mut changes, mut skipped, mut rejections) = (Vec::new(), Vec::new(), Vec::new());
         for (index, copy) in copies.into_iter().enumerate() {
-            if let Err(rejection) = self.keep_copy(copy, &mut unfinished, &mut changes) {
+            if let Err(rejection) =
+                self.keep_copy(copy, &mut unfinished, &mut changes, &mut skipped)
+            {
                 rejections.push(Rejection {
                     index: Some(index as i32),
                     ..*rejection
@@ -88,6 +91,7 @@ impl CopyReceiver {
             self.storage.table.finish(Key::new(&copy.key), copy.version);
         }
         drop(unfinished);
+        self.outcomes.forget(&skipped);
         let is_durable = self
             .storage
             .disk()
@@ -96,12 +100,13 @@ impl CopyReceiver {
         ReplicateResult::new(current as i64, rejections, !is_durable)
     }
 
-    /// Keeps one copy, which is not shown until it is finished. Adds what comes to disk.
+    /// Keeps one copy, which is not shown until it is finished. Adds what comes to disk, and what it skips.
     fn keep_copy(
         &self,
         copy: wire::Copy,
         unfinished: &mut Unfinished,
         changes: &mut Vec<Change>,
+        skipped: &mut Vec<Skipped>,
     ) -> Result<(), Box<Rejection>> {
         let rejected = |why| Box::new(Rejection::new(0, why, None, None));
         let (key, write) = from_copy(copy).map_err(rejected)?;
@@ -125,7 +130,9 @@ impl CopyReceiver {
         let stored = write.id.map(|id| (id, write.outcome));
         let is_durable = self.storage.disk().is_durable();
         let mut change = is_durable.then(|| Change::write(key, &write.entry, stored));
-        let is_new = match self.storage.table.apply_copy(key, write.entry) {
+        let (applied, held) = self.storage.table.swap_in_copy(key, write.entry);
+        skipped.extend(Skipped::between(key, write.replaces, held, version));
+        let is_new = match applied {
             Applied::Older(newer) => return Err(self.older(key, newer, write.must_keep)),
             Applied::Kept => true,
             Applied::Known(is_finished) => {
@@ -143,6 +150,7 @@ impl CopyReceiver {
         let copy = UnfinishedCopy {
             key: key.bytes.to_vec(),
             version,
+            replaces: write.replaces,
             id: write.id,
             outcome: write.outcome,
         };

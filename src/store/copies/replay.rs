@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
 use crate::store::cluster::view::View;
+use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
@@ -59,6 +60,7 @@ pub(super) fn start_replays(view: &View, storage: &Storage, open: &mut Vec<Execu
 pub(super) fn on_superseded(
     view: &View,
     storage: &Storage,
+    outcomes: &Outcomes,
     mut replay: Execution,
     routing: &Routing,
 ) -> Option<Execution> {
@@ -71,6 +73,7 @@ pub(super) fn on_superseded(
     }
     // An owner gets what is newer too, and may replay the copy until then.
     if !routing.is_owner(routing.me(), replay.writes.key()) {
+        outcomes.leave_to_owners(replay.writes.key());
         end_replay(storage, &replay);
     }
     view.return_ticket(replay.writes.finish());

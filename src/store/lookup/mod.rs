@@ -265,6 +265,19 @@ impl Lookup {
             return true;
         };
         if self.view.routing().is_gone(&coordinator) {
+            // What a later write has replaced is not replayed. It shares the end of that one.
+            if let Some(later) = self.storage.table.look_up(key)
+                && later.entry.version > version
+            {
+                let is_over = later.is_finished || self.wait_for_write(key, later.entry.version);
+                if is_over {
+                    self.storage
+                        .unfinished
+                        .of(&coordinator)
+                        .remove(sequence, version);
+                }
+                return is_over;
+            }
             debug!("{key} waits until its copy is brought to all owners");
             self.view.rest(GONE_PAUSE);
             return false;

@@ -104,10 +104,6 @@ impl Outcomes {
             Recall::Forgotten => Some(WriteReply::Unfinished),
             // All processes that knew it may have ended.
             Recall::Unknown => match elsewhere.get(&request.id) {
-                // All owners know what was finished. This was replaced before it was.
-                Some(WriteReply::Done(outcome)) if !outcome.is_unmet && self.knows_writes(key) => {
-                    Some(WriteReply::Unfinished)
-                }
                 Some(known) => Some(known.clone()),
                 // It may have run before the network started again.
                 None => {
@@ -180,19 +176,29 @@ impl Outcomes {
     }
 
     /// What became of these writes, as far as this node knows, for a peer that executes those that
-    /// nobody knows.
+    /// nobody knows. Asks the coordinators of those that may not be finished.
     pub fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
         let now = self.view.clock_ms();
+        // One wait in vain at most.
+        let mut may_wait = true;
+        let mut is_finished = |version| {
+            self.storage.unfinished.keys_at(version).iter().all(|key| {
+                may_wait = may_wait && self.lookup.wait_for_write(Key::new(key), version);
+                may_wait
+            })
+        };
         let recall = |id: wire::WriteId| {
             let age = id.age.and_then(|age| u64::try_from(age).ok());
             let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + CALL_MS);
-            match self.recent.recall_for_peer(id.into(), started, now) {
+            let id = id.into();
+            match self.recent.recall_for_peer(id, started, now) {
                 Recall::Unknown | Recall::AskedFor => WriteReply::Done(WriteOutcome::default()),
-                Recall::Forgotten | Recall::Running => WriteReply::Unfinished,
-                Recall::Known(outcome) if self.storage.unfinished.has_version(outcome.version) => {
-                    WriteReply::Unfinished
+                known @ Recall::Known(outcome)
+                    if is_finished(outcome.version) && self.recent.recall(id, started) == known =>
+                {
+                    reply_of(outcome)
                 }
-                Recall::Known(outcome) => reply_of(outcome),
+                Recall::Known(_) | Recall::Forgotten | Recall::Running => WriteReply::Unfinished,
             }
         };
         ids.into_iter().map(recall).collect()

@@ -1,8 +1,10 @@
 //! A write runs once, however often it is sent.
 //!
 //! Its outcome is remembered by its id ([`recent_writes`]), is looked up before each attempt
-//! (`duplicates`), and moves with its key ([`transfer`]). Calls `cluster`, `storage` and `lookup`.
+//! (`duplicates`), moves with its key ([`transfer`]), and is forgotten if the write was `skipped`.
+//! Calls `cluster`, `storage` and `lookup`.
 
 pub(super) mod duplicates;
 pub mod recent_writes;
+pub(super) mod skipped;
 pub mod transfer;

@@ -165,6 +165,11 @@ impl RecentWrites {
         shard.forget_if(id, Recall::Running);
     }
 
+    /// The attempt with that outcome has had no effect, and never will.
+    pub fn forget(&self, id: WriteId, outcome: WriteOutcome) {
+        self.shard(id).forget_if(id, Recall::Known(outcome));
+    }
+
     /// What became of a write whose first attempt began at that time, or later.
     pub fn recall(&self, id: WriteId, started_ms: u64) -> Recall {
         self.shard(id).recall(id, started_ms)

@@ -10,6 +10,7 @@
 //! version. The results of other writes from before the restart are lost, so their retries are not
 //! executed.
 
+use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
@@ -90,7 +91,12 @@ impl Outcomes {
         if let Some(place) = next.and_then(|next| next.checked_sub(END)) {
             let page = self.recent.page(place, now, wanted);
             // Afterwards: what is unfinished now may still get another outcome.
-            let unfinished = self.storage.unfinished.versions();
+            let unfinished: HashSet<i64> = self
+                .storage
+                .unfinished
+                .all()
+                .map(|copy| copy.version)
+                .collect();
             let is_finished = |write: &&RecentWrite| !unfinished.contains(&write.outcome.version);
             let finished = page.writes.iter().filter(is_finished);
             writes.extend(finished.map(|write| to_recent_write(write, false)));
@@ -105,15 +111,22 @@ impl Outcomes {
         })
     }
 
-    /// The copies here of keys at these points whose writes may not be finished. Without those of
-    /// processes that are gone, which are brought to all owners.
+    /// The copies here of keys at these points whose writes may not be finished. Without those that are
+    /// replayed, which come to all owners.
     fn unfinished_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
-        let routing = self.view.routing();
-        let coordinators = self.storage.unfinished.coordinators().into_iter();
-        let coordinators = coordinators.filter(|node| !routing.is_gone(node));
-        let copies = coordinators.flat_map(|node| self.storage.unfinished.of(&node).all());
-        let copies = copies.filter(|(_, copy)| wanted(Key::new(&copy.key).point));
-        copies.map(|(_, copy)| (copy.key, copy.version)).collect()
+        let (routing, mut found) = (self.view.routing(), Vec::new());
+        for coordinator in self.storage.unfinished.coordinators() {
+            let copies = self.storage.unfinished.of(&coordinator).all();
+            for (_, copy) in copies {
+                let key = Key::new(&copy.key);
+                let is_replayed = routing.is_gone(&coordinator)
+                    && self.storage.table.version(key) == Some(copy.version);
+                if wanted(key.point) && !is_replayed {
+                    found.push((copy.key, copy.version));
+                }
+            }
+        }
+        found
     }
 
     /// The network starts again from what is on its disks. The processes that wrote that ended before those

@@ -7,7 +7,7 @@
 //! and the marks of those are removed. A read that finds a mark asks the primary and waits (`lookup`). If
 //! the primary is gone, the owner finishes the write itself (`copies::replay`).
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::store::placement::NodeId;
@@ -23,6 +23,8 @@ pub struct UnfinishedCopy {
     pub key: Vec<u8>,
     /// Its version.
     pub version: i64,
+    /// As in [`PendingWrite`](crate::store::request::PendingWrite).
+    pub replaces: Option<i64>,
     /// The id of the write, if it is known.
     pub id: Option<WriteId>,
     /// What becomes of the write if it is finished as this copy says.
@@ -100,22 +102,25 @@ impl UnfinishedCopies {
         found.min_by_key(|(coordinator, _)| is_gone(coordinator))
     }
 
-    /// Is there an unfinished copy of that version?
-    pub fn has_version(&self, version: i64) -> bool {
-        self.coordinators().into_iter().any(|coordinator| {
+    /// The keys that have an unfinished copy of that version.
+    pub fn keys_at(&self, version: i64) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        for coordinator in self.coordinators() {
             let copies = self.of(&coordinator);
-            copies
+            let found = copies
                 .by_sequence
                 .values()
-                .any(|copy| copy.version == version)
-        })
+                .filter(|copy| copy.version == version);
+            keys.extend(found.map(|copy| copy.key.clone()));
+        }
+        keys
     }
 
-    /// The versions of all unfinished copies.
-    pub fn versions(&self) -> HashSet<i64> {
+    /// The copies of all coordinators, each of which is locked in turn.
+    pub fn all(&self) -> impl Iterator<Item = UnfinishedCopy> {
         let all = self.coordinators().into_iter();
         let copies = all.flat_map(|coordinator| self.of(&coordinator).all());
-        copies.map(|(_, copy)| copy.version).collect()
+        copies.map(|(_, copy)| copy)
     }
 
     /// The processes whose writes have copies here.
@@ -185,6 +190,7 @@ mod tests {
         UnfinishedCopy {
             key: key.to_vec(),
             version,
+            replaces: None,
             id: None,
             outcome: WriteOutcome {
                 version,

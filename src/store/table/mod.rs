@@ -139,7 +139,7 @@ impl Table {
     /// it was kept. A key has at most 4 GiB.
     pub fn apply(&self, key: Key<'_>, entry: Entry) -> bool {
         let version = entry.version;
-        let applied = self.apply_row(Row::new(key, entry));
+        let (applied, _) = self.apply_row(Row::new(key, entry));
         if applied == Applied::Known(false) {
             self.finish(key, version);
         }
@@ -148,26 +148,31 @@ impl Table {
 
     /// Keeps a copy, which is unfinished, unless the table has the same or a larger version.
     pub fn apply_copy(&self, key: Key<'_>, entry: Entry) -> Applied {
+        self.swap_in_copy(key, entry).0
+    }
+
+    /// [`apply_copy`](Table::apply_copy), with the version that the key had before, or 0.
+    pub(crate) fn swap_in_copy(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
         let row = Row::new(key, entry);
         row.is_unfinished.set(true);
         self.apply_row(row)
     }
 
-    fn apply_row(&self, row: Row<'static>) -> Applied {
+    fn apply_row(&self, row: Row<'static>) -> (Applied, i64) {
         let mut stripe = self.stripe(stripe_at(row.point));
-        if let Some(held) = stripe.get(&row)
-            && held.version >= row.version
-        {
-            return match held.version == row.version {
-                true => Applied::Known(!held.is_unfinished.get()),
-                false => Applied::Older(held.version),
-            };
+        let held = stripe.get(&row);
+        let before = held.map_or(0, |held| held.version);
+        match held {
+            Some(_) if before > row.version => return (Applied::Older(before), before),
+            Some(held) if before == row.version => {
+                return (Applied::Known(held.is_finished()), before);
+            }
+            _ => self.add(&row, 1),
         }
-        self.add(&row, 1);
         if let Some(replaced) = stripe.replace(row) {
             self.add(&replaced, -1);
         }
-        Applied::Kept
+        (Applied::Kept, before)
     }
 
     /// The write of that version is finished: it may be read, if the table still has it.

@@ -143,6 +143,7 @@ pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
         must_keep: Some(write.must_keep),
         differs: Some(write.outcome.is_unmet),
         expires_at: write.entry.expires_at(),
+        replaces: write.replaces,
     }
 }
 
@@ -163,6 +164,7 @@ pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeErro
         id: copy.id.map(WriteId::from),
         sequence: copy.sequence.unwrap_or(0),
         entry,
+        replaces: copy.replaces,
         outcome,
         must_keep: copy.must_keep.unwrap_or(false),
     };

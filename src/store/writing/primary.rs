@@ -303,6 +303,7 @@ impl Primary {
         }
         let own = self.storage.table.version(locked.key).unwrap_or_default();
         let mut version = before.as_ref().map_or(0, |entry| entry.version).max(own);
+        let replaces = Some(version);
         let mut existed = before.as_ref().is_some_and(|entry| !entry.is_tombstone());
         let pending = |index: &usize| {
             let request = &batch.requests[*index];
@@ -320,6 +321,7 @@ impl Primary {
                 id: Some(request.id),
                 sequence: ticket.sequence().begin(),
                 entry: Entry { version, value },
+                replaces,
                 outcome,
                 must_keep: false,
             }

@@ -12,6 +12,7 @@ mod limits;
 mod moves;
 mod original;
 mod random;
+mod replays;
 mod retries;
 mod serving;
 mod simulator;

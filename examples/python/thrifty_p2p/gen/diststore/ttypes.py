@@ -259,6 +259,7 @@ class Copy(TBase):
      - must_keep: The owner must keep it whether it has room or not.
      - differs: The write was not made, because the key has this version, which the owner may have.
      - expires_at: As in `ReadResult`.
+     - replaces: The newest version that the sender knew before. Writes between the two were skipped.
 
     """
 
@@ -273,10 +274,11 @@ class Copy(TBase):
         'must_keep',
         'differs',
         'expires_at',
+        'replaces',
     )
 
 
-    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None,):
+    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None,):
         self.key = key
         self.value = value
         self.version = version
@@ -287,6 +289,7 @@ class Copy(TBase):
         self.must_keep = must_keep
         self.differs = differs
         self.expires_at = expires_at
+        self.replaces = replaces
 
 
 class Rejection(TBase):
@@ -1195,6 +1198,7 @@ Copy.thrift_spec = (
     (8, TType.BOOL, 'must_keep', None, None, ),  # 8
     (9, TType.BOOL, 'differs', None, None, ),  # 9
     (10, TType.I64, 'expires_at', None, None, ),  # 10
+    (11, TType.I64, 'replaces', None, None, ),  # 11
 )
 all_structs.append(Rejection)
 Rejection.thrift_spec = (

@@ -1,0 +1,82 @@
+//! Writes that some owners have got, and that can never take effect.
+//!
+//! A primary dies after it has sent a copy to some owners, but not to its successor. The successor writes
+//! the key before the replay arrives, and rejects the replay from then on. Nobody has read the first write,
+//! and nobody will. Its retry must be executed, not answered with the outcome that came with the copy.
+//!
+//! So a copy names the version that it replaces, and an owner forgets the unfinished writes in between.
+
+use std::ops::Range;
+
+use super::duplicates::Outcomes;
+use super::recent_writes::Recall;
+use crate::store::placement::Key;
+use crate::store::request::{WriteId, WriteOutcome};
+use crate::store::storage::unfinished_copies::UnfinishedCopy;
+use crate::store::types::ATTEMPT_LIFETIME_MS;
+use crate::store::versions::writer_of;
+
+/// Versions of a key that its primary did not know when it wrote a later one.
+pub(crate) struct Skipped {
+    key: Vec<u8>,
+    versions: Range<i64>,
+}
+
+impl Skipped {
+    /// Those between a version and the one that it `replaces`. None unless the one `held` here is among them.
+    pub fn between(
+        key: Key<'_>,
+        replaces: Option<i64>,
+        held: i64,
+        version: i64,
+    ) -> Option<Skipped> {
+        let versions = replaces?.saturating_add(1)..version;
+        is_skipped(held, &versions).then(|| Skipped {
+            key: key.bytes.to_vec(),
+            versions,
+        })
+    }
+}
+
+/// A primary knows its own writes: those of one batch all replace the same version.
+fn is_skipped(version: i64, between: &Range<i64>) -> bool {
+    between.contains(&version) && writer_of(version) != writer_of(between.end)
+}
+
+impl Outcomes {
+    /// Forgets the writes of these versions. The caller has no unfinished copies locked.
+    pub fn forget(&self, skipped: &[Skipped]) {
+        if !skipped.is_empty() {
+            self.forget_unfinished(|copy| {
+                skipped
+                    .iter()
+                    .any(|of| is_skipped(copy.version, &of.versions) && of.key == copy.key)
+            });
+        }
+    }
+
+    /// This node gets no more copies of the key, so only its owners learn which writes were skipped.
+    pub fn leave_to_owners(&self, key: Key<'_>) {
+        self.forget_unfinished(|copy| copy.key == key.bytes);
+    }
+
+    fn forget_unfinished(&self, is_meant: impl Fn(&UnfinishedCopy) -> bool) {
+        for copy in self.storage.unfinished.all().filter(is_meant) {
+            if let Some(id) = copy.id.filter(|_| is_written(copy.outcome)) {
+                self.recent.forget(id, copy.outcome);
+            }
+        }
+    }
+
+    /// Has this node forgotten the outcome that came with a copy?
+    pub fn was_skipped(&self, id: WriteId, outcome: WriteOutcome) -> bool {
+        let started = self.view.clock_ms().saturating_sub(ATTEMPT_LIFETIME_MS);
+        let kept = [Recall::Known(outcome), Recall::Forgotten];
+        is_written(outcome) && !kept.contains(&self.recent.recall(id, started))
+    }
+}
+
+/// That a write has no effect stays true when it is skipped.
+fn is_written(outcome: WriteOutcome) -> bool {
+    !outcome.is_undone && !outcome.is_unmet
+}
