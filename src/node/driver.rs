@@ -1,29 +1,22 @@
 //! The driver: gives the membership the time and makes the calls that it asks for.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use log::{debug, warn};
 
 use super::Node;
 use super::activity::Count;
-use super::shared::State;
+use super::calls::Peer;
 use crate::error::Error;
 use crate::location::Location;
-use crate::locator::{self, LocatorSyncClient, TLocatorSyncClient};
-use crate::membership::{
-    Action, Event, Failure, Gossip, Membership, Now, Outcome, Reply, Request, config,
-};
-use crate::rpc::dialer::{Input, Output, Timeouts};
+use crate::locator::{self, TLocatorSyncClient};
+use crate::membership::{Action, Event, Gossip, Outcome, Reply, Request, config};
 use crate::sys::thread;
 
 /// After so long without contact a node compares clocks before it serves again: a machine that has
 /// slept may not know for how long.
 const LONG_SILENCE: Duration = Duration::from_secs(60);
-
-/// A client of a peer.
-pub(super) type Peer = LocatorSyncClient<Input, Output>;
 
 impl Node {
     /// Starts the node's own threads. Of the events before that, only ring changes are delivered.
@@ -83,28 +76,6 @@ impl Node {
                 state = shared.state.lock();
             }
         }
-    }
-
-    /// Lets the membership decide at the current time, and wakes the driver, which publishes
-    /// what changed.
-    pub(super) fn decide<T>(&self, decision: impl FnOnce(&mut Membership, Now) -> T) -> T {
-        let mut state = self.shared.state.lock();
-        let decided = decision(&mut state.membership, self.shared.now());
-        self.shared.collect(&mut state);
-        drop(state);
-        self.shared.changed.notify_all();
-        decided
-    }
-
-    /// Waits until the ring accounts for everything that was decided before, for `timeout` at
-    /// most. Returns whether it does.
-    pub(crate) fn wait_until_published(&self, timeout: Duration) -> bool {
-        let mut state = self.shared.state.lock();
-        let collected = state.collected;
-        let is_waiting = |state: &mut State| state.published < collected && !state.stopped;
-        let changed = &self.shared.changed;
-        changed.wait_while_for(&mut state, is_waiting, timeout);
-        state.published >= collected
     }
 
     /// Makes each call on a thread of its own. The membership limits how many are in flight.
@@ -193,34 +164,5 @@ impl Node {
             debug!("{e}");
             self.failure_of(peer, &e)
         }))
-    }
-
-    /// Makes one call, with the same timeout to connect and to receive the reply.
-    pub(super) fn call<T>(
-        &self,
-        timeout: Duration,
-        peer: &Location,
-        body: impl FnOnce(&mut Peer) -> thrift::Result<T>,
-    ) -> Result<T, Error> {
-        let timeouts = Timeouts {
-            connect: timeout,
-            reply: timeout,
-        };
-        self.dialer()
-            .call_with_timeouts(timeouts, LocatorSyncClient::new, peer, body)
-    }
-
-    /// What a failed call says about the peer. A connection that was closed is no refusal: a server
-    /// that is short of threads closes connections, and may still answer others. Where proof is
-    /// required, a refusal without it is no reply.
-    pub(super) fn failure_of(&self, peer: &Location, error: &Error) -> Failure {
-        let shared = &self.shared;
-        let is_believed =
-            || !shared.requires_proof.load(Relaxed) || shared.local_peers.ended(peer).is_some();
-        match error {
-            e if e.is_unknown_method() => Failure::UnknownMethod,
-            e if e.refuses_connections() && is_believed() => Failure::Refused,
-            _ => Failure::NoReply,
-        }
     }
 }

@@ -3,14 +3,14 @@
 //! A node serves calls before it looks for a peer, so two nodes that start at the same
 //! moment find each other.
 
-use std::io;
 use std::net::IpAddr;
-use std::slice;
 use std::time::Duration;
+use std::{io, slice};
 
 use log::info;
 
 use super::Node;
+use super::calls::CHECK_TIMEOUT;
 use super::shared::State;
 use crate::discover::find_peer;
 use crate::endpoint::is_own_address;
@@ -32,9 +32,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node without a peer waits to be called: members call a location that is down every two
 /// seconds.
 const CALLER_TIMEOUT: Duration = Duration::from_millis(2_500);
-
-/// How long one attempt to call the peer may take.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many nodes that wait for each other are asked for whom they wait.
 const MAX_CIRCLE: usize = 16;
@@ -248,12 +245,6 @@ impl Node {
             }
         }
         false
-    }
-
-    /// What the peer knows, and through which peer it joins if it has not joined yet.
-    pub(super) fn state_of(&self, peer: &Location) -> Result<Gossip, Error> {
-        let gossip = self.call(CHECK_TIMEOUT, peer, |peer| peer.members())?;
-        Gossip::try_from(gossip).map_err(Error::NoPeer)
     }
 
     /// Checks that the peer serves the same type, belongs to a network that this node can join, and

@@ -16,29 +16,30 @@
 //! replaces.
 
 mod activity;
+mod calls;
 mod clock;
 mod driver;
 mod events;
+mod exchange;
 mod history;
 mod join;
 mod local_peers;
 mod log;
 mod shared;
 pub(crate) mod status;
+mod time;
 mod timekeeper;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use self::shared::Shared;
+use self::shared::{Shared, State};
 use crate::endpoint::{BindOptions, Endpoint};
 use crate::error::Error;
 use crate::location::Location;
-use crate::locator::{self, TBaseSyncClient, TLocatorSyncClient};
-use crate::membership::{Failure, Gossip, Member, Membership, Status, config};
-use crate::rpc::dialer::{Dialer, Timeouts};
-use crate::rpc::tunnel;
+use crate::membership::{Failure, Member, Membership, Now, Status};
+use crate::rpc::dialer::Dialer;
 
 pub use self::activity::Count;
 
@@ -113,13 +114,6 @@ impl Node {
         self.read(|membership| membership.network().to_string())
     }
 
-    /// The name of the network of the node at `location`, if that replies and knows it.
-    pub(crate) fn network_of(&self, location: &Location) -> Option<String> {
-        let timeout = config::CALL_TIMEOUT;
-        let gossip = self.call(timeout, location, |peer| peer.members()).ok()?;
-        gossip.network
-    }
-
     /// The node was a member of its network before.
     pub(crate) fn set_returning(&self) {
         self.shared.state.lock().is_returning = true;
@@ -178,20 +172,6 @@ impl Node {
         self.has_legacy() && self.read(Membership::has_only_legacy_peers)
     }
 
-    /// Exchanges all records with `location`, and waits until the ring accounts for them.
-    /// Returns whether it does. Blocks for two timeouts of a call at most.
-    ///
-    /// # Errors
-    /// See [`Error`]; it names the location.
-    pub(crate) fn push_pull(&self, location: &Location) -> Result<bool, Error> {
-        let gossip = self.full_state();
-        let timeout = config::CALL_TIMEOUT;
-        let reply = self.call(timeout, location, |peer| peer.exchange(gossip))?;
-        self.on_exchange(reply)
-            .map_err(|e| Error::Remote(location.clone(), e))?;
-        Ok(self.wait_until_published(timeout))
-    }
-
     /// A node asks to join, or is said to be a member: it is probed, and added once it replies.
     pub(crate) fn add(&self, location: Location) {
         self.decide(|membership, now| membership.add(now, location));
@@ -200,12 +180,6 @@ impl Node {
     /// A node is said to be gone: it is probed at once.
     pub(crate) fn remove(&self, location: Location) {
         self.decide(|membership, now| membership.remove(now, location));
-    }
-
-    /// Reports a failed call to `location`, which is then probed at once. Does not block.
-    pub fn report_unreachable(&self, location: &Location, error: &Error) {
-        let failure = self.failure_of(location, error);
-        self.decide(|membership, now| membership.report_unreachable(now, location, failure));
     }
 
     /// Reports a call to `location` that takes long: the member is probed at once. Does not block.
@@ -263,73 +237,30 @@ impl Node {
         self.dialer().detours().keys().cloned().collect()
     }
 
-    /// Replies to an `exchange`. Blocks for one call while this node has not the network's time.
-    ///
-    /// # Errors
-    /// The gossip is malformed, or that call fails.
-    pub(crate) fn on_exchange(&self, gossip: locator::Gossip) -> thrift::Result<locator::Gossip> {
-        let activity = &self.shared.activity;
-        activity.add_received(&gossip);
-        let gossip = Gossip::try_from(gossip)?;
-        self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
-        let reply = self.decide(|membership, now| membership.on_exchange(now, gossip));
-        let reply = locator::Gossip::from(&reply);
-        activity.add_sent(&reply);
-        Ok(reply)
-    }
-
-    /// Does `location` reply to this node now? Blocks for the time of an indirect probe.
-    pub(crate) fn ping(&self, location: &Location) -> bool {
-        let timeout = config::PING_REQ_TIMEOUT;
-        self.call(timeout, location, |peer| peer.ping()).is_ok()
-    }
-
-    /// Connects to a member for a caller whose own link to it is cut, and makes a tunnel of the
-    /// connection that this thread serves. False if that is not possible. Blocks for the time of
-    /// an indirect probe, and for that of a TLS handshake.
-    pub(crate) fn open_tunnel(&self, location: &Location) -> bool {
-        let timeouts = Timeouts {
-            connect: config::PING_REQ_TIMEOUT,
-            ..Timeouts::default()
-        };
-        let is_member = self.read(|membership| membership.is_on_ring(location));
-        if !is_member || location == self.location() {
-            return false;
-        }
-        match self.dialer().open(timeouts, location) {
-            Ok(target) if self.dialer().has_identity() || !target.is_local() => {
-                tunnel::hand_over(target);
-                true
-            }
-            Ok(_) => false,
-            Err(e) => {
-                ::log::debug!("no tunnel: {e}");
-                false
-            }
-        }
-    }
-
-    /// All records, as `members` returns them.
-    pub(crate) fn full_state(&self) -> locator::Gossip {
-        let state = self.shared.state.lock();
-        let (gossip, joins) = (state.membership.full_state(), state.joins.clone());
-        drop(state);
-        locator::Gossip::from(&Gossip { joins, ..gossip })
-    }
-
     /// Reads the membership. Held briefly, never during a call.
     fn read<T>(&self, query: impl FnOnce(&Membership) -> T) -> T {
         query(&self.shared.state.lock().membership)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Lets the membership decide at the current time, and wakes the driver, which publishes
+    /// what changed.
+    fn decide<T>(&self, decision: impl FnOnce(&mut Membership, Now) -> T) -> T {
+        let mut state = self.shared.state.lock();
+        let decided = decision(&mut state.membership, self.shared.now());
+        self.shared.collect(&mut state);
+        drop(state);
+        self.shared.changed.notify_all();
+        decided
+    }
 
-    #[test]
-    fn a_node_is_no_entry_point_before_it_has_looked_for_a_peer() {
-        let node = Node::bind(&BindOptions::at(0..=0), "test").unwrap();
-        assert_eq!(node.full_state().joins, Some(node.location().into()));
+    /// Waits until the ring accounts for everything that was decided before, for `timeout` at
+    /// most. Returns whether it does.
+    pub(crate) fn wait_until_published(&self, timeout: Duration) -> bool {
+        let mut state = self.shared.state.lock();
+        let collected = state.collected;
+        let is_waiting = |state: &mut State| state.published < collected && !state.stopped;
+        let changed = &self.shared.changed;
+        changed.wait_while_for(&mut state, is_waiting, timeout);
+        state.published >= collected
     }
 }

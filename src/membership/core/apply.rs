@@ -161,13 +161,6 @@ impl Membership {
         self.keeps_out_of_reach && self.out_of_reach.contains_key(location)
     }
 
-    /// In what time the record of a member that is off the ring is forgotten.
-    pub(super) fn time_to_forget(&self, location: &Location) -> Option<Duration> {
-        let time = self.timers.get(location);
-        let time = time.filter(|_| !self.ring.contains(location))?;
-        Some(time.saturating_sub(self.now.monotonic))
-    }
-
     /// If there are too many tombstones, drops the one whose time ends first; last those in grace and
     /// those that must be kept.
     fn limit_tombstones(&mut self) {
@@ -191,5 +184,22 @@ impl Membership {
         self.out_of_reach.remove(location);
         self.listed_by.remove(location);
         self.table.forget(location);
+    }
+
+    /// From SUSPECT to DOWN if there was no reply, or the failure is not known.
+    pub(super) fn suspect_timeout(&self, peer: &Location) -> Duration {
+        let timeout = if self.urgent.contains(peer) {
+            config::URGENT_SUSPECT_TIMEOUT
+        } else {
+            config::SUSPECT_TIMEOUT
+        };
+        timeout * (self.local_health + 1)
+    }
+
+    /// A member has replied to this node, or is not on the ring any more.
+    pub(super) fn end_cut_link(&mut self, peer: &Location) {
+        if self.cut_links.remove(peer).is_some() {
+            self.push_event(peer, EventKind::LinkRestored);
+        }
     }
 }

@@ -1,5 +1,4 @@
-//! Outgoing calls: how the core starts them, what an `exchange` contains, and how calls end that
-//! the driver has lost.
+//! Outgoing calls: how the core starts them, and what an `exchange` contains.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -73,26 +72,6 @@ impl Membership {
         mem::take(&mut self.outbox)
     }
 
-    /// Drops the calls that the driver has not reported within `CALL_LIFETIME`.
-    pub(super) fn expire_calls(&mut self) {
-        while let Some(oldest) = self.calls.first_entry()
-            && oldest.get().called_at + config::CALL_LIFETIME <= self.now.monotonic
-        {
-            let call = oldest.remove();
-            self.on_lost_call(&call);
-        }
-    }
-
-    /// A call was not made, or nobody knows how it ended. That is no evidence against the peer, but
-    /// indirect probes and candidates must not wait forever.
-    pub(super) fn on_lost_call(&mut self, call: &Call) {
-        if let Purpose::PingReq(target) = &call.purpose {
-            self.on_ping_req_reply(target, &call.peer, None);
-        } else if self.table.get(&call.peer).is_none() {
-            self.on_candidate_failure(&call.peer);
-        }
-    }
-
     /// Every record, as the request of a push-pull.
     pub fn full_state(&self) -> Gossip {
         Gossip {
@@ -102,7 +81,7 @@ impl Membership {
     }
 
     /// The request for `peer`: this node's rumors, or every record if `full`.
-    pub(super) fn gossip_for(&self, peer: &Location, full: bool) -> Gossip {
+    fn gossip_for(&self, peer: &Location, full: bool) -> Gossip {
         let digest = self.contacts.get(peer).and_then(|contact| contact.digest);
         let has_other_digest = digest.is_some_and(|digest| digest != self.digest());
         let may_lack_own = has_other_digest || self.status_of(peer) != Some(Status::Alive);

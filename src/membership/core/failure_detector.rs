@@ -35,12 +35,13 @@
 
 use std::time::Duration;
 
-use super::{IndirectProbe, Membership};
+use super::{Contact, IndirectProbe, Membership};
 use crate::location::Location;
 use crate::membership::action::{Call, Failure, Purpose, Request};
 use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
+use crate::membership::tags::Tags;
 
 /// The worst local health. 3: a member that does not reply is DOWN after four times the suspect
 /// timeout, which is 16 s.
@@ -103,13 +104,6 @@ impl Membership {
         if before.as_ref() != Some(helper) {
             self.push_event(peer, EventKind::LinkCut(helper.clone()));
             self.probe_later(peer, config::PROBE_INTERVAL);
-        }
-    }
-
-    /// A member has replied to this node, or is not on the ring any more.
-    pub(super) fn end_cut_link(&mut self, peer: &Location) {
-        if self.cut_links.remove(peer).is_some() {
-            self.push_event(peer, EventKind::LinkRestored);
         }
     }
 
@@ -208,16 +202,6 @@ impl Membership {
         }
     }
 
-    /// From SUSPECT to DOWN if there was no reply, or the failure is not known.
-    pub(super) fn suspect_timeout(&self, peer: &Location) -> Duration {
-        let timeout = if self.urgent.contains(peer) {
-            config::URGENT_SUSPECT_TIMEOUT
-        } else {
-            config::SUSPECT_TIMEOUT
-        };
-        timeout * (self.local_health + 1)
-    }
-
     /// Records a sign that this node is the slow one: it was paused, it had to refute a suspicion,
     /// or none of its helpers replied.
     pub(super) fn degrade_health(&mut self) {
@@ -248,5 +232,36 @@ impl Membership {
         });
         let helpers = helpers.cloned().collect();
         self.rng.sample(helpers, wanted)
+    }
+
+    /// Calls a candidate again later, because it may be starting. After `MAX_ATTEMPTS` it is DOWN,
+    /// with an incarnation that a process there supersedes.
+    pub(super) fn on_candidate_failure(&mut self, location: &Location) {
+        let Some(attempts) = self.candidates.get_mut(location) else {
+            return;
+        };
+        *attempts += 1;
+        if *attempts < config::MAX_ATTEMPTS {
+            let delay = config::RECONNECT_INTERVAL / 4 * *attempts;
+            self.probe_later(location, delay);
+        } else {
+            self.candidates.remove(location);
+            self.apply(Member {
+                location: location.clone(),
+                incarnation: 0,
+                status: Status::Down,
+                generation: 0,
+                tags: Tags::default(),
+            });
+        }
+    }
+
+    /// Records that a message of `sender` arrived: its process runs.
+    pub(super) fn record_contact(&mut self, sender: &Location, digest: Option<u64>) {
+        if *sender != self.me && self.ring.contains(sender) {
+            let at = self.now.monotonic;
+            self.urgent.remove(sender);
+            self.contacts.insert(sender.clone(), Contact { digest, at });
+        }
     }
 }

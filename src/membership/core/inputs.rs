@@ -1,13 +1,14 @@
 //! The inputs of the core: what the driver calls when time passes, a call ends, or a message
-//! arrives. Requests of `exchange` are in `merge`.
+//! arrives.
 
 use std::time::Duration;
 
 use super::{Membership, Now};
 use crate::location::Location;
-use crate::membership::action::{Action, Failure, Outcome, Purpose, Reply, Token};
+use crate::membership::action::{Action, Call, Failure, Outcome, Purpose, Reply, Token};
 use crate::membership::config;
 use crate::membership::event::EventKind;
+use crate::membership::gossip::Gossip;
 use crate::membership::member::Status;
 
 impl Membership {
@@ -67,6 +68,15 @@ impl Membership {
             }
         }
         self.take_actions()
+    }
+
+    /// Serves an `exchange`: merges the request and returns the reply.
+    ///
+    /// It makes no call, so no two nodes can wait for each other; calls that follow are made in
+    /// the next tick. The reply to another network has this network's name and no records.
+    pub fn on_exchange(&mut self, now: Now, request: Gossip) -> Gossip {
+        self.advance_to(now);
+        self.on_exchange_request(request)
     }
 
     /// Takes a call back that the driver could not make, because the process lacks the resources.
@@ -188,7 +198,7 @@ impl Membership {
 
     /// Sets the time. Every input calls this first. A late input means that the process was
     /// paused.
-    pub(super) fn advance_to(&mut self, now: Now) {
+    fn advance_to(&mut self, now: Now) {
         let expected = self.wake_at().max(self.now.monotonic);
         self.now = now;
         let late = now.monotonic.saturating_sub(expected);
@@ -214,5 +224,25 @@ impl Membership {
         }
         // Other nodes may suspect this one by now: exchange with them soon.
         self.become_hot();
+    }
+
+    /// Drops the calls that the driver has not reported within `CALL_LIFETIME`.
+    fn expire_calls(&mut self) {
+        while let Some(oldest) = self.calls.first_entry()
+            && oldest.get().called_at + config::CALL_LIFETIME <= self.now.monotonic
+        {
+            let call = oldest.remove();
+            self.on_lost_call(&call);
+        }
+    }
+
+    /// A call was not made, or nobody knows how it ended. That is no evidence against the peer, but
+    /// indirect probes and candidates must not wait forever.
+    fn on_lost_call(&mut self, call: &Call) {
+        if let Purpose::PingReq(target) = &call.purpose {
+            self.on_ping_req_reply(target, &call.peer, None);
+        } else if self.table.get(&call.peer).is_none() {
+            self.on_candidate_failure(&call.peer);
+        }
     }
 }

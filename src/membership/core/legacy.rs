@@ -10,22 +10,15 @@
 //! restarted, its incarnation is raised: the layer above then gives it again what it should have.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::Membership;
+use super::schedule::COMPARE_AFTER;
 use crate::location::Location;
 use crate::membership::action::{Call, Failure, Purpose, Request};
 use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
 use crate::membership::tags::Tags;
-
-/// How long after a change of the ring, or a correction, the lists of legacy nodes are compared
-/// with it. The original takes that long to pass a change on.
-const COMPARE_AFTER: Duration = Duration::from_millis(300);
-
-/// Nodes that compare the list of one legacy node after a change, on average.
-const COMPARERS: f64 = 3.0;
 
 /// A legacy node that is said to join, or that lacks this node, may have restarted if its record
 /// is older than this, in milliseconds. Otherwise it has just joined.
@@ -47,28 +40,6 @@ impl Membership {
         }
         if !self.probe_soon(location) {
             self.candidates.remove(location);
-        }
-    }
-
-    /// Calls a candidate again later, because it may be starting. After `MAX_ATTEMPTS` it is DOWN,
-    /// with an incarnation that a process there supersedes.
-    pub(super) fn on_candidate_failure(&mut self, location: &Location) {
-        let Some(attempts) = self.candidates.get_mut(location) else {
-            return;
-        };
-        *attempts += 1;
-        if *attempts < config::MAX_ATTEMPTS {
-            let delay = config::RECONNECT_INTERVAL / 4 * *attempts;
-            self.probe_later(location, delay);
-        } else {
-            self.candidates.remove(location);
-            self.apply(Member {
-                location: location.clone(),
-                incarnation: 0,
-                status: Status::Down,
-                generation: 0,
-                tags: Tags::default(),
-            });
         }
     }
 
@@ -109,16 +80,6 @@ impl Membership {
                 }
                 None => self.add_candidate(location),
                 _ => {}
-            }
-        }
-    }
-
-    /// The ring has changed: a few of our nodes ask each legacy node soon whether it knows.
-    pub(super) fn compare_legacy_soon(&mut self) {
-        let legacy: Vec<Location> = self.table.legacy().iter().cloned().collect();
-        for peer in &legacy {
-            if self.rng.is_chosen(COMPARERS, self.table.ours()) {
-                self.probe_later(peer, COMPARE_AFTER);
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Contact, Membership, Now};
+use super::{Membership, Now};
 use crate::location::Location;
 use crate::membership::action::{Call, Failure, Purpose};
 use crate::membership::config;
@@ -28,12 +28,8 @@ pub fn networks_fit(one: &str, other: &str) -> bool {
 }
 
 impl Membership {
-    /// Serves an `exchange`: merges the request and returns the reply.
-    ///
-    /// It makes no call, so no two nodes can wait for each other; calls that follow are made in
-    /// the next tick. The reply to another network has this network's name and no records.
-    pub fn on_exchange(&mut self, now: Now, request: Gossip) -> Gossip {
-        self.advance_to(now);
+    /// Merges the request of an `exchange`, and returns the reply.
+    pub(super) fn on_exchange_request(&mut self, request: Gossip) -> Gossip {
         if !self.accept_network(&request.network) {
             self.report_foreign_network(&request.sender, &request.network);
             return self.gossip_of(Vec::new());
@@ -260,15 +256,6 @@ impl Membership {
                 ..own
             });
             self.push_event(&self.me.clone(), EventKind::Restarted);
-        }
-    }
-
-    /// Records that a message of `sender` arrived: its process runs.
-    pub(super) fn record_contact(&mut self, sender: &Location, digest: Option<u64>) {
-        if *sender != self.me && self.ring.contains(sender) {
-            let at = self.now.monotonic;
-            self.urgent.remove(sender);
-            self.contacts.insert(sender.clone(), Contact { digest, at });
         }
     }
 

@@ -87,4 +87,11 @@ impl Membership {
         let ours = self.live().filter(|(_, generation)| *generation != 0);
         self.ring.len() > 1 && ours.count() < 2 && self.candidates.is_empty()
     }
+
+    /// In what time the record of a member that is off the ring is forgotten.
+    pub(super) fn time_to_forget(&self, location: &Location) -> Option<Duration> {
+        let time = self.timers.get(location);
+        let time = time.filter(|_| !self.ring.contains(location))?;
+        Some(time.saturating_sub(self.now.monotonic))
+    }
 }

@@ -19,6 +19,13 @@ const JOIN_FANOUT: usize = 3;
 /// DOWN members that are called in one `RECONNECT_INTERVAL`.
 const MAX_RECONNECTS: usize = 4;
 
+/// How long after a change of the ring, or a correction, the lists of legacy nodes are compared
+/// with it. The original takes that long to pass a change on.
+pub(super) const COMPARE_AFTER: Duration = Duration::from_millis(300);
+
+/// Nodes that compare the list of one legacy node after a change, on average.
+const COMPARERS: f64 = 3.0;
+
 impl Membership {
     /// Starts gossip, or continues it: a record has changed.
     pub(super) fn become_hot(&mut self) {
@@ -177,6 +184,16 @@ impl Membership {
     fn jitter(&mut self, interval: Duration) -> Duration {
         interval.mul_f64(0.95 + 0.1 * self.rng.fraction())
     }
+
+    /// The ring has changed: a few of our nodes ask each legacy node soon whether it knows.
+    pub(super) fn compare_legacy_soon(&mut self) {
+        let legacy: Vec<Location> = self.table.legacy().iter().cloned().collect();
+        for peer in &legacy {
+            if self.rng.is_chosen(COMPARERS, self.table.ours()) {
+                self.probe_later(peer, COMPARE_AFTER);
+            }
+        }
+    }
 }
 
 /// The next wanted member after `location`; after the last one, the first. Never `location` itself.
@@ -214,7 +231,7 @@ fn next_of_round(
 mod tests {
     use super::*;
 
-    fn location(port: u16) -> Location {
+    pub(super) fn location(port: u16) -> Location {
         Location::new("h", port).unwrap()
     }
 

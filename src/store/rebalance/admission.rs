@@ -12,14 +12,13 @@
 use std::sync::Arc;
 
 use super::sequence::WriteSequence;
-use super::state_machine::{DEFAULT_REPLICAS, Rebalance};
+use super::state::{DEFAULT_REPLICAS, Rebalance};
 use super::status::PlacementHistory;
 use crate::store::placement::NodeId;
 
 impl Rebalance {
-    /// Starts a network: this node holds all there is. Keeps `replicas` copies unless the node
-    /// requires another number.
-    pub fn bootstrap(&mut self, replicas: usize) {
+    /// Starts a list with the current placement.
+    pub(super) fn start_list(&mut self, replicas: usize) {
         let current = self.current().clone();
         self.agree_on(replicas, false);
         let routing = &mut self.routing;
@@ -75,17 +74,8 @@ impl Rebalance {
             self.routing.stops_on_split = self.stops_on_split.or(stops);
             self.offers_all = true;
             self.begin_restore();
-            self.bootstrap(required.unwrap_or(DEFAULT_REPLICAS));
+            self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
         }
-    }
-
-    /// Have all peers said so, in the current placement?
-    pub(super) fn none_is_admitted(&self) -> bool {
-        let current = self.current().id();
-        self.peers().iter().all(|node| {
-            let status = self.statuses.get(node);
-            status.is_some_and(|status| status.placement_id == current && !status.admitted)
-        })
     }
 
     /// A process never loses its list, so no two members can both find this.
@@ -103,5 +93,16 @@ impl Rebalance {
             && self.current().contains(&self.me)
             && self.current().members().all(is_confirmed);
         self.routing.is_admitted |= is_admitted;
+    }
+
+    /// Serves again when all members have confirmed that they did not go on without this node.
+    pub(super) fn serve_if_reconfirmed(&mut self) {
+        let is_confirmed = self.reconfirmed_by.as_ref().is_some_and(|confirmed| {
+            let mut others = self.current().members().filter(|node| **node != self.me);
+            others.all(|node| confirmed.contains(node))
+        });
+        if is_confirmed {
+            self.routing.reconfirmed_by = None;
+        }
     }
 }

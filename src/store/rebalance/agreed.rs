@@ -5,46 +5,13 @@
 //! no node is synced, so reads keep to the placement in which those keys have no owner left, and are
 //! refused. All other keys are served, and copied.
 
-use std::collections::BTreeSet;
 use std::iter;
 
-use super::{MemberSnapshot, Rebalance};
+use super::state::{Authority, Rebalance};
 use crate::location::Location;
 use crate::store::placement::Key;
 
-/// Who decides which processes take part.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Authority {
-    /// Each node, by what it hears.
-    Gossip {
-        /// Members are down that may be running.
-        has_out_of_reach: bool,
-    },
-    /// The members together.
-    Consensus {
-        /// This process is one of them.
-        is_member: bool,
-        /// Those that were dropped since the store was settled, and may return.
-        absent: BTreeSet<Location>,
-    },
-}
-
 impl Rebalance {
-    /// Takes over the members, and who has decided on them.
-    pub fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
-        let is_agreed = matches!(authority, Authority::Consensus { .. });
-        if is_agreed {
-            self.routing.reconfirmed_by = None;
-            self.has_quorum = true;
-        }
-        self.routing.is_agreed = is_agreed;
-        self.changes += u64::from(self.authority != authority);
-        // No step is taken between these two: one that is not absent any more may be a member now.
-        self.authority = authority;
-        self.update_members(members);
-        self.advance();
-    }
-
     /// The absent members without which this node does not go on, because they may have the only copies.
     pub fn awaited(&self) -> Vec<Location> {
         let Authority::Consensus {
@@ -73,17 +40,6 @@ impl Rebalance {
                 .chain(read.arc_starts(0..=u32::MAX))
                 .any(has_no_owner);
         awaited.filter(|_| is_first || may_lack).cloned().collect()
-    }
-
-    /// Is this process no member yet? Then it does not know which others run.
-    pub(super) fn waits_for_seat(&self) -> bool {
-        matches!(
-            self.authority,
-            Authority::Consensus {
-                is_member: false,
-                ..
-            }
-        )
     }
 
     /// May the members start a new list with what they hold? Where splits stop a store, not if others may

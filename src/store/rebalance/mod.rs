@@ -22,8 +22,9 @@
 //! reads. If a source of copies goes down, all is copied again, because another node may now
 //! be the first owner.
 //!
-//! `state_machine` takes these steps. The other files add to it: `admission` of a new node, the `status`
-//! of others, the `transfer` of keys, a `restore` from disks, and members that are `agreed` upon.
+//! `state_machine` takes these steps, also after the `exchange` of a status and the `transfer` of a page.
+//! It asks the rules for the `admission` of a new node, for members that are `agreed` upon, and for a
+//! `restore` from disks. All of them work on one `state`.
 //!
 //! Assumption: a member that was declared down is down, or returns as another `NodeId`. A
 //! network split breaks it: both sides go on. When they meet, the nodes that were declared
@@ -35,9 +36,12 @@
 
 mod admission;
 mod agreed;
+mod exchange;
 mod restore;
 mod routing;
+mod saved;
 pub mod sequence;
+mod state;
 mod state_machine;
 mod status;
 #[cfg(test)]
@@ -45,10 +49,9 @@ mod tests;
 mod ticket;
 mod transfer;
 
-pub use agreed::Authority;
-pub use restore::{LostKeys, Reload, Restored, Saved, Used};
 pub use routing::{ReadRoute, Routing};
-pub use state_machine::{DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
+pub use saved::{LostKeys, Reload, Restored, Saved, Used};
+pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use status::{Phase, PlacementHistory, RebalanceStatus};
 pub use ticket::WriteTicket;
-pub use transfer::{AttemptId, Pull, SharedKeys, TransferFilter};
+pub use transfer::{Pull, SharedKeys, TransferFilter};

@@ -19,102 +19,13 @@
 
 use std::sync::Arc;
 
-use super::{Phase, Rebalance};
-use crate::store::placement::{Key, NodeId, Placement};
-
-/// The most processes of one directory that are remembered.
-const MAX_PROCESSES: usize = 16;
-
-/// What a node has saved in its directory about itself.
-#[derive(Debug, Clone, Default)]
-pub struct Saved {
-    /// The processes whose keys the directory holds: the last one that was synced in the placement,
-    /// or has joined since.
-    pub processes: Vec<NodeId>,
-    /// The last placement by which the node read. None before there was one.
-    pub placement: Option<Arc<Placement>>,
-    /// Larger for a later placement.
-    pub switch_number: u64,
-}
-
-impl Eq for Saved {}
-
-impl PartialEq for Saved {
-    fn eq(&self, other: &Saved) -> bool {
-        let id = |saved: &Saved| saved.placement.as_ref().map(|placement| placement.id());
-        (&self.processes, id(self), self.switch_number)
-            == (&other.processes, id(other), other.switch_number)
-    }
-}
-
-/// From what a network was restored.
-#[derive(Debug, Clone)]
-pub struct Restored {
-    /// The newest placement that anybody had saved.
-    pub placement: Arc<Placement>,
-    /// Its switch number.
-    pub switch_number: u64,
-    /// When that was: the latest generation of its first members, in milliseconds since 1970.
-    pub at: i64,
-}
-
-/// How a directory was used, and is used again.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Used {
-    /// The operator does not want to wait for members that are missing.
-    pub is_forced: bool,
-    /// When the node was a member of a settled network last, not on the smaller side of a split, in
-    /// milliseconds since 1970. None if that is not known.
-    pub at: Option<i64>,
-}
-
-/// What is to be brought from the disk into the table.
-#[derive(Debug, Clone)]
-pub enum Reload {
-    /// Everything: it is among what the network is restored from.
-    All,
-    /// The keys of which the network has nothing.
-    Lost(LostKeys),
-}
-
-/// Keys of which no owner is left that this node knew.
-#[derive(Debug, Clone)]
-pub struct LostKeys {
-    placement: Arc<Placement>,
-    replicas: usize,
-    gone: Vec<NodeId>,
-}
-
-impl LostKeys {
-    /// Is this key one of them?
-    pub fn include(&self, key: Key<'_>) -> bool {
-        let mut owners = self.placement.owners(key, self.replicas);
-        owners.all(|owner| self.gone.contains(owner))
-    }
-}
+use super::saved::{LostKeys, Reload, Restored, Saved, Storage, Used};
+use super::state::Rebalance;
+use crate::store::placement::{NodeId, Placement};
 
 /// For how long the keys of a directory are offered: the network remembers deletions for an hour. In
 /// milliseconds.
 pub const MAX_ABSENCE_MS: i64 = 50 * 60_000;
-
-/// The part of the rebalance of a node with a directory.
-#[derive(Debug)]
-pub(super) struct Storage {
-    /// What is on disk.
-    saved: Saved,
-    used: Used,
-    /// What the caller must bring into the table.
-    must_reload: Option<Reload>,
-}
-
-impl Saved {
-    /// Does the directory hold what a member of that placement held?
-    fn is_of(&self, placement: &Placement) -> bool {
-        self.processes
-            .iter()
-            .any(|process| placement.contains(process))
-    }
-}
 
 impl Rebalance {
     /// The node has a directory, with this in it.
@@ -142,40 +53,6 @@ impl Rebalance {
 
     fn is_any_forced(&self) -> bool {
         self.is_forced() || self.statuses.values().any(|status| status.is_forced)
-    }
-
-    /// What must be saved durably before the node can go on, if anything.
-    pub fn wanted_save(&self) -> Option<Saved> {
-        let saved = &self.storage.as_ref()?.saved;
-        if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
-            let mut processes = saved.processes.clone();
-            processes.push(self.me.clone());
-            processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
-            return Some(Saved {
-                processes,
-                ..saved.clone()
-            });
-        }
-        if self.is_ready_for(Phase::Switched) && !self.may_switch() {
-            let current = self.current().clone();
-            let processes = Some(self.me.clone()).filter(|me| current.contains(me));
-            return Some(Saved {
-                processes: processes.into_iter().collect(),
-                placement: Some(current),
-                switch_number: self.next_switch_number(),
-            });
-        }
-        None
-    }
-
-    /// This is on disk now.
-    pub fn on_saved(&mut self, saved: Saved) {
-        if let Some(storage) = &mut self.storage {
-            self.switch_number = self.switch_number.max(saved.switch_number);
-            storage.saved = saved;
-            self.changes += 1;
-            self.advance();
-        }
     }
 
     /// May the node tell that it holds all that it owns? When that is on disk.
@@ -337,16 +214,6 @@ impl Rebalance {
     /// [`on_reloaded`](Rebalance::on_reloaded).
     pub fn must_reload(&self) -> Option<&Reload> {
         self.storage.as_ref()?.must_reload.as_ref()
-    }
-
-    /// That is in the table. If the node `has_lost_keys`, it offers all that it holds.
-    pub fn on_reloaded(&mut self, has_lost_keys: bool) {
-        if let Some(storage) = &mut self.storage {
-            storage.must_reload = None;
-            self.offers_all |= has_lost_keys;
-            self.changes += 1;
-            self.advance();
-        }
     }
 }
 

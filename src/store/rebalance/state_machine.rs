@@ -1,112 +1,21 @@
-//! `Rebalance`: one node's state, and the five steps from one placement to the next.
+//! The five steps from one placement to the next, and the events after which a node takes them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::sync::Arc;
 
-use super::agreed::Authority;
-use super::restore::{Restored, Storage};
-use super::routing::Routing;
-use super::status::{Phase, RebalanceStatus};
-use super::ticket::WriteEpoch;
-use super::transfer::AttemptId;
+use super::saved::Saved;
+use super::state::{Authority, MemberSnapshot, Rebalance};
+use super::status::Phase;
 use crate::store::placement::{NodeId, Placement};
-use crate::store::table::Cursor;
 
-/// Copies kept of each key unless a node requires another number.
-pub const DEFAULT_REPLICAS: usize = 3;
-
-/// The processes that take part, as membership knows them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberSnapshot {
-    /// This process.
-    pub me: NodeId,
-    /// The members on the ring, without this node when it leaves.
-    pub live: BTreeSet<NodeId>,
-    /// Members that have left and still reply.
-    pub leaving: BTreeSet<NodeId>,
-}
-
-/// One node's part in the rebalancing of its network.
-#[derive(Debug)]
-pub struct Rebalance {
-    /// The part of the state that requests use.
-    pub(super) routing: Routing,
-    pub(super) members: MemberSnapshot,
-    pub(super) authority: Authority,
-    /// Leaving members that reply no more.
-    pub(super) gone: BTreeSet<NodeId>,
-    /// A member has gone on without this node, which is leaving and did not reply to it.
-    pub(super) is_taken_for_gone: bool,
-    /// This node has known another member.
-    pub(super) had_peers: bool,
-    /// The node has joined its network, or has found none.
-    pub(super) has_joined: bool,
-    /// This node offers all it holds: it was declared down and has rejoined, or it started a
-    /// new list among others.
-    pub(super) offers_all: bool,
-    /// Members that have this node in their placement and share its read placement.
-    pub(super) confirmed_by: BTreeSet<NodeId>,
-    /// The latest status of each member.
-    pub(super) statuses: BTreeMap<NodeId, RebalanceStatus>,
-    /// Grows with everything that others are told or that a waiting thread may wait for.
-    pub(super) changes: u64,
-    /// The snapshot of this epoch was published: no later write belongs to an older one.
-    is_published: bool,
-    /// More than half of the members confirm this node. Always true where splits do not stop it.
-    pub(super) has_quorum: bool,
-    /// Older epochs with writes in progress.
-    draining: Vec<Arc<WriteEpoch>>,
-    /// The current attempt to copy.
-    pub(super) attempt_id: AttemptId,
-    /// Where copying from each source continues. None when it is done.
-    pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
-    /// The number of the read placement: larger for a later one.
-    pub(super) switch_number: u64,
-    /// What this node has on disk. None without a directory.
-    pub(super) storage: Option<Storage>,
-    /// From what the network was restored, if it was.
-    pub(super) restored: Option<Restored>,
-}
+/// The most processes of one directory that are remembered.
+const MAX_PROCESSES: usize = 16;
 
 impl Rebalance {
-    /// A node that knows no other member and is not admitted. `replicas` is the number of
-    /// copies it requires; None accepts the network's.
-    pub fn new(me: NodeId, replicas: Option<usize>) -> Rebalance {
-        let live = BTreeSet::from([me.clone()]);
-        Rebalance {
-            members: MemberSnapshot {
-                me: me.clone(),
-                live,
-                leaving: BTreeSet::new(),
-            },
-            routing: Routing::new(me, replicas),
-            authority: Authority::Gossip {
-                has_out_of_reach: false,
-            },
-            gone: BTreeSet::new(),
-            is_taken_for_gone: false,
-            had_peers: false,
-            has_joined: false,
-            offers_all: false,
-            confirmed_by: BTreeSet::new(),
-            statuses: BTreeMap::new(),
-            changes: 0,
-            is_published: false,
-            has_quorum: true,
-            draining: Vec::new(),
-            attempt_id: 0,
-            sources: BTreeMap::new(),
-            switch_number: 0,
-            storage: None,
-            restored: None,
-        }
-    }
-
-    /// The choices of the network, which count unless the node requires others.
-    pub fn agree_on(&mut self, replicas: usize, stops_on_split: bool) {
-        self.routing.replicas.get_or_insert(replicas);
-        self.routing.stops_on_split.get_or_insert(stops_on_split);
+    /// Starts a network: this node holds all there is. Keeps `replicas` copies unless the node
+    /// requires another number.
+    pub fn bootstrap(&mut self, replicas: usize) {
+        self.start_list(replicas);
+        self.advance();
     }
 
     /// The node has joined: from now on it may start a list of placements with those it knows.
@@ -114,12 +23,6 @@ impl Rebalance {
     pub fn mark_joined(&mut self) {
         self.has_joined = true;
         self.advance();
-    }
-
-    /// The node requires that choice for splits (see [`Routing::stops_on_split`]).
-    pub fn require_stop_on_split(&mut self, stops: bool) {
-        self.routing.stops_on_split = Some(stops);
-        self.changes += 1;
     }
 
     /// More than half of the members confirm this node, or not any more. Has that changed?
@@ -181,6 +84,65 @@ impl Rebalance {
         self.advance();
     }
 
+    /// Takes over the members, and who has decided on them.
+    pub fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
+        let is_agreed = matches!(authority, Authority::Consensus { .. });
+        if is_agreed {
+            self.routing.reconfirmed_by = None;
+            self.has_quorum = true;
+        }
+        self.routing.is_agreed = is_agreed;
+        self.changes += u64::from(self.authority != authority);
+        // No step is taken between these two: one that is not absent any more may be a member now.
+        self.authority = authority;
+        self.update_members(members);
+        self.advance();
+    }
+
+    /// What must be saved durably before the node can go on, if anything.
+    pub fn wanted_save(&self) -> Option<Saved> {
+        let saved = &self.storage.as_ref()?.saved;
+        if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
+            let mut processes = saved.processes.clone();
+            processes.push(self.me.clone());
+            processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
+            return Some(Saved {
+                processes,
+                ..saved.clone()
+            });
+        }
+        if self.is_ready_for(Phase::Switched) && !self.may_switch() {
+            let current = self.current().clone();
+            let processes = Some(self.me.clone()).filter(|me| current.contains(me));
+            return Some(Saved {
+                processes: processes.into_iter().collect(),
+                placement: Some(current),
+                switch_number: self.next_switch_number(),
+            });
+        }
+        None
+    }
+
+    /// This is on disk now.
+    pub fn on_saved(&mut self, saved: Saved) {
+        if let Some(storage) = &mut self.storage {
+            self.switch_number = self.switch_number.max(saved.switch_number);
+            storage.saved = saved;
+            self.changes += 1;
+            self.advance();
+        }
+    }
+
+    /// That is in the table. If the node `has_lost_keys`, it offers all that it holds.
+    pub fn on_reloaded(&mut self, has_lost_keys: bool) {
+        if let Some(storage) = &mut self.storage {
+            storage.must_reload = None;
+            self.offers_all |= has_lost_keys;
+            self.changes += 1;
+            self.advance();
+        }
+    }
+
     /// Writes may have ended: takes every step that is possible now.
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
@@ -205,70 +167,6 @@ impl Rebalance {
             self.read.as_ref().is_none_or(|read| self.knows(read.id())),
             "writes go to the placement that reads use"
         );
-    }
-
-    /// A snapshot of the part of the state that requests use.
-    pub fn routing(&self) -> Routing {
-        self.routing.clone()
-    }
-
-    /// Grows with everything that others are told or that a waiting thread may wait for.
-    pub fn changes(&self) -> u64 {
-        self.changes
-    }
-
-    /// The other processes that take part: live members, and leaving ones that still reply.
-    pub fn peers(&self) -> Vec<NodeId> {
-        let leaving = self.members.leaving.iter();
-        let leaving = leaving.filter(|node| !self.gone.contains(*node));
-        let all = self.members.live.iter().chain(leaving);
-        all.filter(|node| **node != self.me).cloned().collect()
-    }
-
-    /// Is this process down? One that has left is not.
-    pub fn is_down(&self, node: &NodeId) -> bool {
-        !self.members.live.contains(node) && !self.members.leaving.contains(node)
-    }
-
-    /// May a leaving node exit? When all that stay read by a placement without it, or when one
-    /// of them has gone on without it: what it holds may be old. If none stays, the caller
-    /// decides how long to wait for another.
-    pub fn may_exit(&self) -> bool {
-        let current = self.current();
-        let is_handed_over = self.phase >= Phase::Drained && self.all_have_reached(Phase::Switched);
-        !current.is_empty()
-            && !current.contains(&self.me)
-            && (is_handed_over || self.is_taken_for_gone)
-    }
-
-    pub(super) fn install(&mut self, placement: Arc<Placement>) {
-        let placements = Arc::make_mut(&mut self.routing.placements);
-        placements.retain(|known| known.id() != placement.id());
-        placements.push(placement);
-        self.restart();
-    }
-
-    /// Starts over with the current placement.
-    pub(super) fn restart(&mut self) {
-        self.draining.push(std::mem::take(&mut self.routing.epoch));
-        self.is_published = false;
-        self.changes += 1;
-        self.routing.phase = Phase::Installed;
-        self.restart_transfer();
-        self.advance();
-    }
-
-    /// Copies everything again. A node that is synced holds everything and need not.
-    fn restart_transfer(&mut self) {
-        if self.phase > Phase::Drained {
-            return;
-        }
-        self.attempt_id += 1;
-        let is_member = self.current().contains(&self.me);
-        let sources = self.peers().into_iter().filter(|_| is_member);
-        self.sources = sources
-            .map(|node| (node, Some(Cursor::default())))
-            .collect();
     }
 
     fn take_steps(&mut self) {
@@ -298,7 +196,7 @@ impl Rebalance {
     }
 
     /// Has all been done for that phase, unless it must be saved first?
-    pub(super) fn is_ready_for(&self, phase: Phase) -> bool {
+    fn is_ready_for(&self, phase: Phase) -> bool {
         match (self.phase, phase) {
             (Phase::Drained, Phase::Synced) => {
                 self.sources.values().all(Option::is_none)
@@ -313,20 +211,9 @@ impl Rebalance {
         }
     }
 
-    pub(super) fn reads_by_current(&self) -> bool {
-        let current = self.current().id();
-        self.read.as_ref().is_some_and(|read| read.id() == current)
-    }
-
     fn is_drained(&mut self) -> bool {
         self.draining.retain(|epoch| epoch.has_writes());
         self.is_published && self.draining.is_empty()
-    }
-
-    /// Have all other members of the current placement reached that phase of it?
-    fn all_have_reached(&self, phase: Phase) -> bool {
-        let mut others = self.current().members().filter(|node| **node != self.me);
-        others.all(|node| self.has_reached(node, phase))
     }
 
     /// Have all peers switched, leaving ones included? Those serve clients until they exit.
@@ -335,19 +222,5 @@ impl Rebalance {
         peers
             .iter()
             .all(|node| self.has_reached(node, Phase::Switched))
-    }
-
-    pub(super) fn has_reached(&self, node: &NodeId, phase: Phase) -> bool {
-        let current = self.current().id();
-        let status = self.statuses.get(node);
-        status.is_some_and(|status| status.placement_id == current && status.phase >= phase)
-    }
-}
-
-impl Deref for Rebalance {
-    type Target = Routing;
-
-    fn deref(&self) -> &Routing {
-        &self.routing
     }
 }

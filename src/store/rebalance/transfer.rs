@@ -4,7 +4,8 @@ use std::iter;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::{Phase, Rebalance};
+use super::state::{AttemptId, Rebalance};
+use super::status::Phase;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::Cursor;
 
@@ -41,9 +42,6 @@ impl SharedKeys {
         self.owners.iter().all(|owner| owners.contains(owner))
     }
 }
-
-/// Names the attempt that a page belongs to. Pages of an abandoned attempt do not count.
-pub type AttemptId = u64;
 
 /// Which keys a source sends to a puller.
 #[derive(Debug, Clone)]
@@ -196,7 +194,7 @@ mod tests {
     }
 
     /// What `source` sends `puller` when the last of five nodes joins.
-    fn filter(source: u16, puller: u16) -> TransferFilter {
+    pub(super) fn filter(source: u16, puller: u16) -> TransferFilter {
         let before = Arc::new(Placement::new((1..5).map(node)));
         let current = Arc::new(Placement::new((1..6).map(node)));
         let view = SourceView::new(&before, &node(source), &node(puller), &[]);

@@ -1,7 +1,7 @@
 //! An epoch at one node, from learning its configuration to choosing the next.
 
 use super::Core;
-use crate::store::consensus::configuration::{Configuration, Fate, Seat, Voter};
+use crate::store::consensus::configuration::{Configuration, Seat, Voter};
 use crate::store::consensus::leases::Leases;
 use crate::store::consensus::plan::Plan;
 use crate::store::consensus::synod::Synod;
@@ -63,21 +63,6 @@ impl Core {
             self.leases.give(now, to.voter);
         }
         grants
-    }
-
-    /// Does nobody count on this node any more whom the accepted configuration drops? One without seats
-    /// drops nobody. A voter that keeps its seat as another process has ended the one before.
-    pub(super) fn vote_counts(&self, now: u64) -> bool {
-        self.synod.accepted.as_ref().is_some_and(|(_, next)| {
-            let is_free = |seat: &Seat| {
-                let has_ended =
-                    matches!(self.fates.get(&seat.node), Some(Fate::Ended | Fate::Lost));
-                next.seat(seat.voter).is_some()
-                    || has_ended
-                    || !self.leases.is_bound_to(now, seat.voter)
-            };
-            next.is_dormant() || self.configuration.seats.iter().all(is_free)
-        })
     }
 
     /// Takes the steps that are possible now.

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::location::Location;
-use crate::store::rebalance::MemberSnapshot;
+use crate::store::rebalance::{MemberSnapshot, Phase};
 
 fn node(port: u16, generation: i64) -> NodeId {
     NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)

@@ -1,0 +1,101 @@
+//! Single calls to other nodes, and what a failed one says about its peer.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use log::debug;
+
+use super::Node;
+use crate::error::Error;
+use crate::location::Location;
+use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
+use crate::membership::{Failure, Gossip, config};
+use crate::rpc::dialer::{Input, Output, Timeouts};
+use crate::rpc::tunnel;
+
+/// How long one attempt to check a peer may take.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client of a peer.
+pub(super) type Peer = LocatorSyncClient<Input, Output>;
+
+impl Node {
+    /// Makes one call, with the same timeout to connect and to receive the reply.
+    pub(super) fn call<T>(
+        &self,
+        timeout: Duration,
+        peer: &Location,
+        body: impl FnOnce(&mut Peer) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
+        let timeouts = Timeouts {
+            connect: timeout,
+            reply: timeout,
+        };
+        self.dialer()
+            .call_with_timeouts(timeouts, LocatorSyncClient::new, peer, body)
+    }
+
+    /// What a failed call says about the peer. A connection that was closed is no refusal: a server
+    /// that is short of threads closes connections, and may still answer others. Where proof is
+    /// required, a refusal without it is no reply.
+    pub(super) fn failure_of(&self, peer: &Location, error: &Error) -> Failure {
+        let shared = &self.shared;
+        let is_believed =
+            || !shared.requires_proof.load(Relaxed) || shared.local_peers.ended(peer).is_some();
+        match error {
+            e if e.is_unknown_method() => Failure::UnknownMethod,
+            e if e.refuses_connections() && is_believed() => Failure::Refused,
+            _ => Failure::NoReply,
+        }
+    }
+
+    /// What the peer knows, and through which peer it joins if it has not joined yet.
+    pub(super) fn state_of(&self, peer: &Location) -> Result<Gossip, Error> {
+        let gossip = self.call(CHECK_TIMEOUT, peer, |peer| peer.members())?;
+        Gossip::try_from(gossip).map_err(Error::NoPeer)
+    }
+
+    /// Reports a failed call to `location`, which is then probed at once. Does not block.
+    pub fn report_unreachable(&self, location: &Location, error: &Error) {
+        let failure = self.failure_of(location, error);
+        self.decide(|membership, now| membership.report_unreachable(now, location, failure));
+    }
+
+    /// The name of the network of the node at `location`, if that replies and knows it.
+    pub(crate) fn network_of(&self, location: &Location) -> Option<String> {
+        let timeout = config::CALL_TIMEOUT;
+        let gossip = self.call(timeout, location, |peer| peer.members()).ok()?;
+        gossip.network
+    }
+
+    /// Does `location` reply to this node now? Blocks for the time of an indirect probe.
+    pub(crate) fn ping(&self, location: &Location) -> bool {
+        let timeout = config::PING_REQ_TIMEOUT;
+        self.call(timeout, location, |peer| peer.ping()).is_ok()
+    }
+
+    /// Connects to a member for a caller whose own link to it is cut, and makes a tunnel of the
+    /// connection that this thread serves. False if that is not possible. Blocks for the time of
+    /// an indirect probe, and for that of a TLS handshake.
+    pub(crate) fn open_tunnel(&self, location: &Location) -> bool {
+        let timeouts = Timeouts {
+            connect: config::PING_REQ_TIMEOUT,
+            ..Timeouts::default()
+        };
+        let is_member = self.read(|membership| membership.is_on_ring(location));
+        if !is_member || location == self.location() {
+            return false;
+        }
+        match self.dialer().open(timeouts, location) {
+            Ok(target) if self.dialer().has_identity() || !target.is_local() => {
+                tunnel::hand_over(target);
+                true
+            }
+            Ok(_) => false,
+            Err(e) => {
+                debug!("no tunnel: {e}");
+                false
+            }
+        }
+    }
+}
