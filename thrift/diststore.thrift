@@ -108,7 +108,7 @@ struct Copy {
     9: bool differs,
     /** As in `ReadResult`. */
     10: optional i64 expires_at,
-    /** The newest version that the sender knew before. Writes between the two were skipped. */
+    /** The write depends on this version. Those of other primaries in between were skipped. */
     11: optional i64 replaces,
 }
 
@@ -339,6 +339,8 @@ struct RecentWrites {
     /** The network was started again from its disks, and nobody may know writes that began longer ago
      * than this, in milliseconds. Absent if that does not matter any more. */
     3: optional i64 restored_for,
+    /** The callee heeds `Copy.replaces`. */
+    4: optional bool forgets_skipped,
 }
 
 /** Counters of a node's server since it started. */

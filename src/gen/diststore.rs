@@ -874,7 +874,7 @@ pub struct Copy {
   pub differs: Option<bool>,
   /// As in `ReadResult`.
   pub expires_at: Option<i64>,
-  /// The newest version that the sender knew before. Writes between the two were skipped.
+  /// The write depends on this version. Those of other primaries in between were skipped.
   pub replaces: Option<i64>,
 }
 
@@ -3501,14 +3501,17 @@ pub struct RecentWrites {
   /// The network was started again from its disks, and nobody may know writes that began longer ago
   /// than this, in milliseconds. Absent if that does not matter any more.
   pub restored_for: Option<i64>,
+  /// The callee heeds `Copy.replaces`.
+  pub forgets_skipped: Option<bool>,
 }
 
 impl RecentWrites {
-  pub fn new<F1, F2, F3>(writes: F1, next_place: F2, restored_for: F3) -> RecentWrites where F1: Into<Option<Vec<RecentWrite>>>, F2: Into<Option<i64>>, F3: Into<Option<i64>> {
+  pub fn new<F1, F2, F3, F4>(writes: F1, next_place: F2, restored_for: F3, forgets_skipped: F4) -> RecentWrites where F1: Into<Option<Vec<RecentWrite>>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<bool>> {
     RecentWrites {
       writes: writes.into(),
       next_place: next_place.into(),
       restored_for: restored_for.into(),
+      forgets_skipped: forgets_skipped.into(),
     }
   }
 }
@@ -3519,6 +3522,7 @@ impl TSerializable for RecentWrites {
     let mut f_1: Option<Vec<RecentWrite>> = Some(Vec::new());
     let mut f_2: Option<i64> = None;
     let mut f_3: Option<i64> = None;
+    let mut f_4: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3544,6 +3548,10 @@ impl TSerializable for RecentWrites {
           let val = i_prot.read_i64()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3555,6 +3563,7 @@ impl TSerializable for RecentWrites {
       writes: f_1,
       next_place: f_2,
       restored_for: f_3,
+      forgets_skipped: f_4,
     };
     Ok(ret)
   }
@@ -3580,6 +3589,11 @@ impl TSerializable for RecentWrites {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.forgets_skipped {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3591,6 +3605,7 @@ impl Default for RecentWrites {
       writes: Some(Vec::new()),
       next_place: Some(0),
       restored_for: Some(0),
+      forgets_skipped: Some(false),
     }
   }
 }

@@ -232,7 +232,7 @@ pub struct PendingWrite {
     pub sequence: i64,
     /// What the owners get.
     pub entry: Entry,
-    /// The newest version that its primary knew before, if that has told it.
+    /// The version that it must follow directly, because it depends on that one.
     pub replaces: Option<i64>,
     /// What its caller gets.
     pub outcome: WriteOutcome,

@@ -330,6 +330,7 @@ fn replies() -> Vec<Seed> {
         )],
         1 << 50,
         700,
+        true,
     );
     let server = ServerStats {
         open: Some(2),

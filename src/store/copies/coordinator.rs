@@ -123,6 +123,7 @@ impl Coordinator {
                     if let Some(entry) = finished {
                         self.losses
                             .compare(&self.storage.table, writes.key(), &entry);
+                        self.outcomes.on_missed(writes.key(), entry.version);
                         self.storage.keep(writes.key(), entry);
                     }
                     writes.on_newer(&owner, newer, self.view.node.time());
@@ -215,10 +216,10 @@ impl Coordinator {
         if execution.replay_of.is_some() {
             end_replay(&self.storage, &execution);
         } else if let Some(last) = writes.last() {
-            self.storage.table.apply(key, last.clone());
             let replaces = writes.writes()[0].replaces;
             let skipped = Skipped::between(key, replaces, own, last.version);
             self.outcomes.forget(skipped.as_slice());
+            self.storage.table.apply(key, last.clone());
         }
         let now = self.view.clock_ms();
         for (nth, write) in writes.writes().iter().enumerate() {

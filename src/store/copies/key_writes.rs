@@ -154,7 +154,7 @@ impl KeyWrites {
     /// One with a condition follows only what it has read.
     pub fn follow(&mut self, version: i64) {
         for write in self.writes.iter_mut().filter(|_| !self.is_conditional) {
-            write.replaces = write.replaces.max(Some(version));
+            write.replaces = write.replaces.map(|read| read.max(version));
         }
     }
 
@@ -224,9 +224,10 @@ impl KeyWrites {
     }
 
     /// This process has that version of the key itself, as an owner. Called before the writes are
-    /// finished: a conditional write is given up if another one has come meanwhile.
+    /// finished: a conditional write is given up if another one has come meanwhile, and a replay is superseded.
     pub fn on_own(&mut self, version: i64) {
         let is_overtaken = version > self.version();
+        self.has_overtaken |= self.is_replay() && is_overtaken;
         if self.is_conditional && self.stage == Stage::Writing && is_overtaken {
             self.restore(OVERTAKEN.into());
         }
@@ -268,6 +269,7 @@ impl KeyWrites {
         };
         for write in &mut self.writes {
             write.entry = entry.clone();
+            write.replaces.get_or_insert(before.version);
             write.outcome.is_undone = true;
             write.outcome.version = entry.version;
             write.must_keep = true;

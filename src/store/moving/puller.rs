@@ -141,6 +141,7 @@ impl Puller {
                     let key = Key::new(&key);
                     debug!("received {key}");
                     self.losses.compare(&self.storage.table, key, &entry);
+                    self.outcomes.on_missed(key, entry.version);
                     last = self.storage.keep(key, entry).max(last);
                 }
                 let is_last = page.next.is_none();

@@ -4,7 +4,7 @@
 //! soon as it has copied what it owns. It asks all other nodes in two cases: it still copies its keys, or
 //! the write first went to another process, which may still execute it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -17,14 +17,17 @@ use crate::parallel::parallel_map;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;
-use crate::store::placement::Key;
+use crate::store::placement::{Key, NodeId};
 use crate::store::request::{WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// How long a call takes at most whose reply is not too late, in milliseconds.
 const CALL_MS: u64 = 2_000;
+
+/// For how long a node asks further coordinators while a peer waits for its reply, in milliseconds.
+const ASKING_MS: u64 = 100;
 
 /// Peers asked at the same time for what became of a write.
 const PARALLEL: usize = 8;
@@ -44,6 +47,8 @@ pub(crate) struct Outcomes {
     pub(super) restored_at: AtomicI64,
     /// Until then this node lacks what an older one, from which it copied keys, knew of recent writes.
     pub(super) asks_all_until: AtomicU64,
+    /// Peers of a release that does not forget [`skipped`](super::skipped) writes. Held briefly.
+    pub(super) older: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Outcomes {
@@ -62,6 +67,7 @@ impl Outcomes {
             recovered_writes: RecentWrites::default(),
             restored_at: AtomicI64::new(-1),
             asks_all_until: AtomicU64::default(),
+            older: Mutex::default(),
         })
     }
 
@@ -104,6 +110,12 @@ impl Outcomes {
             Recall::Forgotten => Some(WriteReply::Unfinished),
             // All processes that knew it may have ended.
             Recall::Unknown => match elsewhere.get(&request.id) {
+                // All owners know what was finished. This was not, so it may have been skipped.
+                Some(WriteReply::Done(outcome))
+                    if !outcome.is_unmet && self.knows_writes(key) && self.has_older_peer() =>
+                {
+                    Some(WriteReply::Unfinished)
+                }
                 Some(known) => Some(known.clone()),
                 // It may have run before the network started again.
                 None => {
@@ -136,6 +148,11 @@ impl Outcomes {
     fn knows_writes(&self, key: Key<'_>) -> bool {
         let until = self.asks_all_until.load(Relaxed);
         self.view.routing().holds(key) && (until == 0 || self.view.clock_ms() >= until)
+    }
+
+    fn has_older_peer(&self) -> bool {
+        let routing = self.view.routing();
+        self.older.lock().iter().any(|peer| !routing.is_gone(peer))
     }
 
     /// Asks all peers what became of these writes. No reply for those that nobody knows.
@@ -179,12 +196,10 @@ impl Outcomes {
     /// nobody knows. Asks the coordinators of those that may not be finished.
     pub fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
         let now = self.view.clock_ms();
-        // One wait in vain at most.
-        let mut may_wait = true;
-        let mut is_finished = |version| {
+        let is_finished = |version| {
             self.storage.unfinished.keys_at(version).iter().all(|key| {
-                may_wait = may_wait && self.lookup.wait_for_write(Key::new(key), version);
-                may_wait
+                self.view.clock_ms() < now + ASKING_MS
+                    && self.lookup.wait_for_write(Key::new(key), version)
             })
         };
         let recall = |id: wire::WriteId| {

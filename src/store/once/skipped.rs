@@ -1,10 +1,11 @@
 //! Writes that some owners have got, and that can never take effect.
 //!
 //! A primary dies after it has sent a copy to some owners, but not to its successor. The successor writes
-//! the key before the replay arrives, and rejects the replay from then on. Nobody has read the first write,
-//! and nobody will. Its retry must be executed, not answered with the outcome that came with the copy.
+//! the key before the replay arrives, so nobody ever reads the first write. If the second one is a plain
+//! put, the first counts as made just before it. But a condition, a deletion and an undo depend on what the
+//! key had, so nothing fits in between: the first write is *skipped*, and its retry must be executed.
 //!
-//! So a copy names the version that it replaces, and an owner forgets the unfinished writes in between.
+//! So their copies name the version that they replace, and an owner forgets the writes in between.
 
 use std::ops::Range;
 
@@ -52,6 +53,19 @@ impl Outcomes {
                     .iter()
                     .any(|of| is_skipped(copy.version, &of.versions) && of.key == copy.key)
             });
+        }
+    }
+
+    /// A finished version arrives whose copy this node has missed, so it cannot tell what that has skipped.
+    /// Those that got the copy can, and their outcomes follow their keys.
+    pub fn on_missed(&self, key: Key<'_>, version: i64) {
+        if let Some(held) = self
+            .storage
+            .table
+            .look_up(key)
+            .filter(|held| !held.is_finished)
+        {
+            self.forget(Skipped::between(key, Some(0), held.entry.version, version).as_slice());
         }
     }
 

@@ -35,6 +35,9 @@ impl Outcomes {
             let now = self.view.clock_ms();
             match writes {
                 Ok(page) => {
+                    if page.forgets_skipped.is_none() {
+                        self.add_older(source);
+                    }
                     if let Some(ago) = page.restored_for.filter(|ago| *ago >= 0) {
                         // What this node knows itself is closer to the truth.
                         let at = (now as i64 - ago).max(0);
@@ -53,6 +56,7 @@ impl Outcomes {
                     place = page.next_place.filter(|next| *next > at);
                 }
                 Err(e) if e.is_unknown_method() => {
+                    self.add_older(source);
                     debug!(
                         "{} is older: all nodes are asked for recent writes",
                         source.location
@@ -69,6 +73,12 @@ impl Outcomes {
             }
         }
         true
+    }
+
+    fn add_older(&self, peer: &NodeId) {
+        let (routing, mut older) = (self.view.routing(), self.older.lock());
+        older.retain(|known| !routing.is_gone(known));
+        older.insert(peer.clone());
     }
 
     /// What became of recent writes of the keys that a puller owns and lacks, from that place on. None
@@ -106,6 +116,7 @@ impl Outcomes {
         // Not while it is isolated: the others may go on without this node.
         self.view.is_current(&routing).then(|| wire::RecentWrites {
             writes: Some(writes),
+            forgets_skipped: Some(true),
             next_place: next.map(|next| next as i64),
             restored_for: ago.map(|ago| ago as i64),
         })

@@ -303,7 +303,8 @@ impl Primary {
         }
         let own = self.storage.table.version(locked.key).unwrap_or_default();
         let mut version = before.as_ref().map_or(0, |entry| entry.version).max(own);
-        let replaces = Some(version);
+        let first = &batch.requests[locked.indexes[0]];
+        let replaces = first.depends_on_value().then_some(version);
         let mut existed = before.as_ref().is_some_and(|entry| !entry.is_tombstone());
         let pending = |index: &usize| {
             let request = &batch.requests[*index];

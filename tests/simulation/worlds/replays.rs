@@ -5,7 +5,7 @@ use thrifty_p2p::client::{Conditional, Versioned};
 use crate::cluster::client;
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, Host, ProcessId, any, below, ms, now, sleep, up_to};
+use crate::kernel::{self, Host, ProcessId, any, below, ms, now, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, Scene, next_call};
 
@@ -63,6 +63,25 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
 }
 
 #[test]
+fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
+    simulate(2, || {
+        let (scene, hosts @ [_, next, has_it, _]) = Scene::of("");
+        let (writer, before) = orphan(&scene, hosts);
+        scene.stop(has_it);
+        scene.spoil(&[next], &[has_it], NO_COPIES);
+        scene
+            .judge
+            .swap(&client(next), &scene.key, Some(&before))
+            .unwrap();
+        scene.heal();
+        scene.resume(has_it);
+        scene.settle();
+        kernel::resume(writer);
+        scene.finish();
+    });
+}
+
+#[test]
 fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
     simulate(6, || {
         let (mut scene, [joins, dies, others @ ..]) = Scene::before_join::<5>("");
@@ -76,7 +95,12 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
                 judge.put(at, key).unwrap();
                 while now() < end {
                     sleep(up_to(60));
-                    judge.put(at, key).unwrap();
+                    let read = judge.read(at, key).unwrap();
+                    match one_in(2) {
+                        true => judge.put(at, key).unwrap(),
+                        // It may be refused while keys move.
+                        false => _ = judge.swap(at, key, Some(&read)),
+                    }
                 }
             });
         }

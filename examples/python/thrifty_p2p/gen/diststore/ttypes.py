@@ -259,7 +259,7 @@ class Copy(TBase):
      - must_keep: The owner must keep it whether it has room or not.
      - differs: The write was not made, because the key has this version, which the owner may have.
      - expires_at: As in `ReadResult`.
-     - replaces: The newest version that the sender knew before. Writes between the two were skipped.
+     - replaces: The write depends on this version. Those of other primaries in between were skipped.
 
     """
 
@@ -846,6 +846,7 @@ class RecentWrites(TBase):
      - next_place: Where the next ones start. Absent with the last ones.
      - restored_for: The network was started again from its disks, and nobody may know writes that began longer ago
     than this, in milliseconds. Absent if that does not matter any more.
+     - forgets_skipped: The callee heeds `Copy.replaces`.
 
     """
 
@@ -853,13 +854,15 @@ class RecentWrites(TBase):
         'writes',
         'next_place',
         'restored_for',
+        'forgets_skipped',
     )
 
 
-    def __init__(self, writes=None, next_place=None, restored_for=None,):
+    def __init__(self, writes=None, next_place=None, restored_for=None, forgets_skipped=None,):
         self.writes = writes
         self.next_place = next_place
         self.restored_for = restored_for
+        self.forgets_skipped = forgets_skipped
 
 
 class ServerStats(TBase):
@@ -1368,6 +1371,7 @@ RecentWrites.thrift_spec = (
     (1, TType.LIST, 'writes', (TType.STRUCT, [RecentWrite, None], False), None, ),  # 1
     (2, TType.I64, 'next_place', None, None, ),  # 2
     (3, TType.I64, 'restored_for', None, None, ),  # 3
+    (4, TType.BOOL, 'forgets_skipped', None, None, ),  # 4
 )
 all_structs.append(ServerStats)
 ServerStats.thrift_spec = (
