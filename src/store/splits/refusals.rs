@@ -39,7 +39,7 @@ pub(crate) struct Refusals {
     view: Arc<View>,
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
-    /// How many members there were when none was out of reach. 0 before this node has settled.
+    /// How many members there were when none was out of reach. 0 before this node has a list of placements.
     members_before_split: AtomicUsize,
     /// Until then the members that this node knew have time to answer before it calls them missing.
     searches_until: OnceLock<Instant>,
@@ -107,15 +107,13 @@ impl Refusals {
         self.check_missing()
     }
 
-    /// Remembers how many members there were before the first went out of reach. A node that has joined
-    /// since counts those of the last settled placement that it has heard of.
+    /// Remembers how many members there were before the first went out of reach. A node that has not
+    /// settled since counts those of the last settled placement that it has heard of.
     pub fn remember_members(&self, routing: &Routing) {
         let out_of_reach = self.view.out_of_reach();
-        if out_of_reach.is_empty() {
-            if routing.is_settled() {
-                let members = routing.current().members().len();
-                self.members_before_split.store(members, Relaxed);
-            }
+        if out_of_reach.is_empty() && routing.is_settled() {
+            let members = routing.current().members().len();
+            self.members_before_split.store(members, Relaxed);
         } else if self.members_before_split.load(Relaxed) == 0
             && let Some(read) = routing.read_placement()
         {
