@@ -55,6 +55,9 @@ pub(super) const ATTEMPT_LIFETIME_MS: u64 = CLIENT_TIMEOUT.as_millis() as u64 + 
 /// For calls that a peer answers from its own table.
 pub(super) const PEER_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 1_000);
 
+/// For a page of keys that move: several come over one link at the same time.
+pub(super) const PAGE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 10_000);
+
 /// For calls that ask for a confirmation: several of them while it counts.
 pub(super) const QUORUM_TIMEOUTS: Timeouts = Timeouts::of_millis(400, 400);
 

@@ -11,7 +11,7 @@ use crate::location::Location;
 use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;
 use crate::store::types::{
-    Client, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, split_client,
+    Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, split_client,
 };
 use crate::sys::{Instant, Mutex};
 
@@ -25,6 +25,8 @@ pub(crate) struct Peers {
     pub primaries: Arc<Pool<SplitStoreClient>>,
     /// For forwarded reads, and for copies.
     pub owners: Arc<Pool<SplitStoreClient>>,
+    /// For keys that move.
+    pages: Pool<Client>,
     /// For all other calls.
     calls: Pool<Client>,
     /// Processes without a reply to any call lately: since when, and when last. Held briefly.
@@ -38,6 +40,7 @@ impl Peers {
             view: view.clone(),
             primaries: Arc::new(Pool::new(dialer(), split_client, PRIMARY_TIMEOUTS)),
             owners: Arc::new(Pool::new(dialer(), split_client, PEER_TIMEOUTS)),
+            pages: Pool::new(dialer(), StoreSyncClient::new, PAGE_TIMEOUTS),
             calls: Pool::new(dialer(), StoreSyncClient::new, PEER_TIMEOUTS),
             silences: Mutex::default(),
         })
@@ -49,7 +52,19 @@ impl Peers {
         peer: &NodeId,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        let result = self.calls.call(&peer.location, body);
+        self.on_result(peer, self.calls.call(&peer.location, body))
+    }
+
+    /// [`call`](Peers::call) with the time that a page needs.
+    pub fn pull<T>(
+        &self,
+        peer: &NodeId,
+        body: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
+        self.on_result(peer, self.pages.call(&peer.location, body))
+    }
+
+    fn on_result<T>(&self, peer: &NodeId, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Err(error) if error.is_unreachable() => self.on_unreachable(peer, error),
             Err(_) => (),
@@ -95,16 +110,14 @@ impl Peers {
     pub fn close_connections(&self, location: &Location) {
         self.primaries.close_all(location);
         self.owners.close_all(location);
+        self.pages.close_all(location);
         self.calls.close_all(location);
     }
 
     /// The nodes to which a call has been in progress for longer than `time`.
     pub fn slow(&self, time: Duration) -> BTreeSet<Location> {
         let split = [&self.primaries, &self.owners].map(|pool| pool.slow(time));
-        split
-            .into_iter()
-            .flatten()
-            .chain(self.calls.slow(time))
-            .collect()
+        let plain = [&self.pages, &self.calls].map(|pool| pool.slow(time));
+        split.into_iter().chain(plain).flatten().collect()
     }
 }

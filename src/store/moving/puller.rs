@@ -122,7 +122,7 @@ impl Puller {
         crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
         let page = self
             .peers
-            .call(source, |client| client.pull((&pull).into()));
+            .pull(source, |client| client.pull((&pull).into()));
         let page = page.map_err(|e| e.to_string());
         if let Ok(page) = &page {
             let is_busy = page.busy.unwrap_or(false);

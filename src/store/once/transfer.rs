@@ -31,7 +31,7 @@ impl Outcomes {
         while let Some(at) = place {
             let writes = self
                 .peers
-                .call(source, |client| client.pull_writes(pull.into(), at));
+                .pull(source, |client| client.pull_writes(pull.into(), at));
             let now = self.view.clock_ms();
             match writes {
                 Ok(page) => {
