@@ -26,12 +26,16 @@ use super::table::{STRIPES, Table};
 use super::versions::written_at;
 use crate::error::Error;
 use crate::location::Location;
+use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::sys::Instant;
 
 /// How old a write may be so that its id is recovered, in milliseconds: attempts are not repeated for
 /// so long.
 const RECENT_MS: i64 = 60_000;
+
+/// Members that are called at the same time.
+const PARALLEL: usize = 16;
 
 /// Owns the data directory, if there is one. Shared by threads.
 pub(crate) struct Restart {
@@ -154,6 +158,22 @@ impl Restart {
         let known = known.filter(|peer| *peer != self.view.node.location());
         let seeds = known.chain(others).cloned().collect();
         self.view.node.add_seeds(seeds).map_err(Error::Io)
+    }
+
+    /// A forced node waits for no member, but must not start alone beside those that run: its entries may
+    /// be old. Calls each of them once. Returns whether it did.
+    pub fn call_members_if_forced(&self) -> bool {
+        let is_forced = self.view.rebalance().is_forced();
+        let saved = self.saved_placement().filter(|_| is_forced);
+        let members = saved.iter().flat_map(|placement| placement.members());
+        let node = &self.view.node;
+        let others: Vec<_> = members
+            .filter(|member| member.location != *node.location())
+            .collect();
+        parallel_map(&others, PARALLEL, |member| {
+            node.push_pull(&member.location).is_ok()
+        });
+        is_forced
     }
 
     /// Starts a network. Where there is a directory, that is on disk before this node serves.

@@ -127,8 +127,9 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn joined(&self, bootstrapped: bool) {
-        if self.view.routing().me().generation != self.view.node.generation() {
-            // The node has taken another time since the store was made.
+        let has_called = self.restart.call_members_if_forced();
+        // The node may also have taken another time since the store was made.
+        if has_called || self.view.routing().me().generation != self.view.node.generation() {
             self.view.node.wait_until_published(Duration::from_secs(10));
             self.members.update_rebalance();
         }

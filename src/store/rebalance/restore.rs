@@ -45,7 +45,7 @@ impl Rebalance {
         Some(storage.saved.clone()).filter(|saved| saved.placement.is_some())
     }
 
-    pub(super) fn is_forced(&self) -> bool {
+    pub(crate) fn is_forced(&self) -> bool {
         self.storage
             .as_ref()
             .is_some_and(|storage| storage.used.is_forced)
@@ -65,13 +65,15 @@ impl Rebalance {
     /// May the node read by the current placement? When that is on disk. An empty one is not saved:
     /// nobody would be waited for.
     pub(super) fn may_switch(&self) -> bool {
-        let current = self.current();
-        let is_current = |saved: &Saved| {
-            let placement = saved.placement.as_ref();
-            placement.is_some_and(|placement| placement.id() == current.id())
-        };
-        let mut storage = self.storage.iter().filter(|_| !current.is_empty());
-        storage.all(|storage| is_current(&storage.saved))
+        self.storage.is_none() || self.current().is_empty() || self.has_saved_current()
+    }
+
+    fn has_saved_current(&self) -> bool {
+        let saved = self
+            .storage
+            .as_ref()
+            .and_then(|it| it.saved.placement.as_ref());
+        saved.is_some_and(|placement| placement.id() == self.current().id())
     }
 
     /// The switch number of the current placement: the same on all members, which have told theirs.
@@ -82,7 +84,8 @@ impl Rebalance {
             let has_switched = status.read_placement_id == Some(current.id());
             Some(status.switch_number + u64::from(!has_switched))
         };
-        let own = self.switch_number + u64::from(!self.reads_by_current());
+        let is_counted = self.reads_by_current() || self.has_saved_current();
+        let own = self.switch_number + u64::from(!is_counted);
         current.members().filter_map(of_peer).fold(own, u64::max)
     }
 
