@@ -19,6 +19,7 @@ from typing import TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
+FOLDERS = ["src/store", "src/client", "src/node"]
 
 SWITCH = """
 fn is_left_out(step: &str) -> bool {
@@ -40,7 +41,8 @@ def pattern(code: str) -> str:
 
 def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
     """The files of the library that get switches."""
-    paths = [path for path in (ROOT / "src/store").rglob("*.rs") if path.name != "tests.rs"]
+    sources = (path for folder in FOLDERS for path in (ROOT / folder).rglob("*.rs"))
+    paths = [path for path in sources if path.name != "tests.rs"]
     files = {path: path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths}
     for name, step in steps.items():
         for code, replacement in step["edits"]:
@@ -48,7 +50,7 @@ def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
             wanted = re.compile(rf"{before}\s*({expression})\s*{after}")
             found = [(path, at) for path, text in files.items() for at in wanted.finditer(text)]
             if len(found) != 1:
-                sys.exit(f"{name}: src/store has {len(found)} times: {code}")
+                sys.exit(f"{name}: the code has {len(found)} times: {code}")
             path, at = found[0]
             switch = f'(if crate::is_left_out("{name}") {{ {replacement} }} else {{ {at[1]} }})'
             files[path] = at.string[: at.start(1)] + switch + at.string[at.end(1) :]

@@ -4,7 +4,10 @@ use thrifty_p2p::client::Conditional::{Differs, Written};
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client};
+use crate::kernel::Link::DelaysCalls;
+use crate::kernel::{self, ms};
 use crate::run::simulate;
+use crate::scene::Scene;
 
 #[test]
 fn each_node_writes_if_the_version_is_the_one_that_stands() {
@@ -45,5 +48,28 @@ fn each_write_of_a_batch_depends_on_those_before_it_and_is_told_the_same_again()
             assert_eq!(attempt(host % 3 + 1, [writes[1].clone()]), told[1..2]);
             assert_eq!(client(host).get(b"key").unwrap(), None);
         }
+    });
+}
+
+#[test]
+fn a_read_shows_no_expired_value_that_took_the_place_of_another() {
+    simulate(4, || {
+        let (scene, [primary, other]) = Scene::of("--replicas 1");
+        let put = || {
+            client(primary)
+                .put_expiring(scene.key.as_bytes(), b"", ms(1), None)
+                .unwrap()
+        };
+        scene.spoil(&[other], &[primary], DelaysCalls("fetch_as_owner", ms(50)));
+        put();
+        scene.begin(&[other], |_, at, key| {
+            assert_eq!(at.get(key.as_bytes()).unwrap(), None)
+        });
+        // Each of its looks finds another value that has expired.
+        for _ in 0..3 {
+            kernel::wait_for_call("fetch_as_owner", ms(500));
+            put();
+        }
+        scene.wait_for_calls();
     });
 }

@@ -2,10 +2,12 @@
 
 use std::fmt::Debug;
 
+use thrifty_p2p::diststore::{self, TStoreSyncClient};
 use thrifty_p2p::error::Error;
 
 use crate::attempts::{attempt, write};
-use crate::cluster::{Cluster, client, location, stats};
+use crate::cluster::{Cluster, call, client, location, stats};
+use crate::kernel::{ms, sleep};
 use crate::run::simulate;
 
 const FULL: &str = "the memory for keys and values is full";
@@ -54,5 +56,50 @@ fn a_value_without_room_at_one_owner_is_refused_and_the_old_value_stays() {
             assert_refused(client.put(&[key], &[1; 5000]), FULL);
             assert_eq!(client.get(&[key]).unwrap().unwrap(), b"old");
         }
+    });
+}
+
+#[test]
+fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
+    simulate(1, || {
+        Cluster::of(1, "");
+        // Every sixteenth id is in one shard, which these fill.
+        let nth = |n: usize| write(16 * n as i64, &(n % 512).to_string(), Some(b"old"), None);
+        for batch in 0..128 {
+            let writes = Vec::from_iter((0..512).map(|n| nth(512 * batch + n)));
+            call(1, |node| node.write_many(writes)).unwrap();
+        }
+        sleep(ms(100));
+        let client = client(1);
+        (0..64).for_each(|_| client.put(b"0", b"new").unwrap());
+        // Any of the first batch may be the one that is forgotten.
+        let versions = || {
+            Vec::from_iter((0..512).map(|n| client.read(n.to_string().as_bytes()).unwrap().version))
+        };
+        let before = versions();
+        _ = call(1, |node| node.write_many((0..512).map(nth).collect()));
+        assert_eq!(versions(), before);
+        // A write that does not tell its start is no older than any attempt.
+        sleep(ms(17_000));
+        assert_eq!(attempt(1, [nth(70_000)])[0].refused, None);
+    });
+}
+
+#[test]
+fn a_copy_with_a_key_that_no_disk_takes_is_rejected_even_if_it_must_be_kept() {
+    simulate(1, || {
+        Cluster::of(2, "--data");
+        let copy = diststore::Copy {
+            key: Some(vec![0; 65_532]),
+            version: Some(1),
+            must_keep: Some(true),
+            ..Default::default()
+        };
+        let id = stats(1).unwrap().placement_id.unwrap();
+        let told = call(1, |node| {
+            let primary = node.topology()?.members.unwrap().pop().unwrap();
+            node.replicate(primary, vec![copy], id, 0)
+        });
+        assert!(format!("{told:?}").contains("at most 65531"), "{told:?}");
     });
 }

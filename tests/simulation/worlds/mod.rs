@@ -1,12 +1,15 @@
 //! The worlds. Each test is one, and runs under several seeds.
 
+mod clients;
 mod clocks;
 mod conditions;
 mod connections;
 mod copies;
+mod directories;
 mod disks;
 mod exits;
 mod files;
+mod founding;
 mod full_disks;
 mod limits;
 mod moves;

@@ -3,7 +3,7 @@
 use crate::cluster::client;
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{any, ms, sleep, up_to};
+use crate::kernel::{Link, any, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
 
@@ -200,5 +200,40 @@ fn a_node_that_joins_while_one_host_is_dead_knows_that_a_key_is_missing() {
         scene.start(4);
         scene.settle();
         (0..8).for_each(|key| assert_eq!(client(4).get(&[key]).unwrap(), None));
+    });
+}
+
+#[test]
+fn a_node_that_joins_a_single_one_and_is_cut_off_calls_no_key_missing() {
+    simulate(1, || {
+        let (mut scene, [joins, old]) = Scene::before_join("");
+        scene.spoil(&[joins], &[old], NO_PULLS);
+        scene.start(joins);
+        sleep(ms(500));
+        scene.split(&[joins], Drops);
+        sleep(ms(12_000));
+        assert_ne!(scene.read(joins), Some(None));
+        scene.finish();
+    });
+}
+
+#[test]
+fn keys_move_although_each_page_takes_seconds() {
+    simulate(1, || {
+        let (mut scene, [joins, old]) = Scene::before_join("--replicas 1");
+        scene.spoil(&[joins], &[old], Link::DelaysCalls("pull", ms(4_000)));
+        scene.start(joins);
+        scene.settle();
+        scene.finish();
+    });
+}
+
+#[test]
+fn nodes_that_have_all_declared_each_other_down_form_a_network_again() {
+    simulate(3, || {
+        let (scene, hosts) = Scene::of::<3>("");
+        scene.spoil(&hosts, &hosts, Link::Drops);
+        sleep(ms(25_000));
+        scene.finish();
     });
 }

@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock};
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::sys::simulated::net::listen;
 
+use crate::attempts::{attempt, write};
 use crate::cluster::{call, location};
-use crate::kernel::Link::Rejects;
-use crate::kernel::{self, Host, ProcessId, address_of, eventually, ms, sleep};
+use crate::disk::Health;
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
+use crate::kernel::{self, Host, Link, ProcessId, address_of, below, eventually, ms, now, sleep};
 use crate::legacy_handler::{Handler, STORE};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, owners};
@@ -91,5 +93,115 @@ fn a_value_outlives_the_node_of_the_original_that_owns_it() {
         }
         kernel::kill(process);
         scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_was_refused_beside_the_original_does_not_run_when_that_is_gone() {
+    simulate(1, || {
+        let (scene, [theirs, ours]) = Scene::before_join("");
+        let (_, process) = join_original(&scene);
+        let late = [write(1, "late", Some(b"value"), Some(0))];
+        assert!(attempt(ours, late.clone())[0].refused.is_some());
+        kernel::kill(process);
+        scene.settle();
+        scene.declare_gone(theirs);
+        assert!(attempt(ours, late)[0].refused.is_some());
+        assert_eq!(
+            attempt(ours, [write(2, "late", Some(b""), Some(0))])[0].refused,
+            None
+        );
+    });
+}
+
+/// So many keys that belong to the second of two hosts.
+fn their_keys(count: usize) -> Vec<String> {
+    let keys = (0..).map(|number| format!("theirs{number}"));
+    keys.filter(|key| owners::<2>(key)[0] == 2)
+        .take(count)
+        .collect()
+}
+
+/// Writes one value for all keys in one call.
+fn write_all(keys: &[String], value: &[u8]) {
+    let writes = keys
+        .iter()
+        .map(|key| write(below(1 << 60) as i64, key, Some(value), None));
+    call(1, |node| node.write_many(writes.collect())).unwrap();
+}
+
+#[test]
+fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else() {
+    simulate(1, || {
+        let (scene, [theirs, ours]) = Scene::before_join("");
+        let ((original, _), keys, began) = (join_original(&scene), their_keys(600), now());
+        scene.spoil(&[ours], &[theirs], DelaysCalls("ping", ms(10)));
+        write_all(&keys, b"old");
+        assert!(now() - began < ms(1_000));
+        sleep(ms(10_000));
+        scene.spoil(&[ours], &[theirs], Drops);
+        write_all(&keys[..10], b"new");
+        scene.spoil(&[ours], &[theirs], DelaysCalls("get", ms(20)));
+        let has_it = |key: &String| original.value_of(key).unwrap() == b"new";
+        assert!(eventually(ms(5_000), || keys[..10].iter().all(has_it)));
+    });
+}
+
+#[test]
+fn an_undo_reaches_the_original_unless_the_value_came_from_there() {
+    simulate(1, || {
+        let (scene, [theirs, ours, full]) = Scene::before_join("--data");
+        let (original, _) = join_original(&scene);
+        let value = || original.value_of(&scene.key).unwrap();
+        let fill_disk = || {
+            for health in [Health::Good, Health::Full] {
+                scene.set_disk(full, health);
+                sleep(ms(5_000));
+            }
+        };
+        let before = value();
+        fill_disk();
+        assert!(!scene.put(ours));
+        assert!(eventually(ms(5_000), || value() == before));
+        fill_disk();
+        call(theirs, |node| {
+            node.put(scene.key.clone().into(), b"99".into())
+        })
+        .unwrap();
+        sleep(ms(100));
+        assert_eq!(scene.read(ours), Some(Some(99)));
+        sleep(ms(5_000));
+        assert_eq!(value(), b"99");
+    });
+}
+
+#[test]
+fn our_last_node_hands_all_over_to_an_original_that_is_slow_and_loses_connections() {
+    simulate(2, || {
+        let (scene, [theirs, ours]) = Scene::before_join("");
+        let (original, _) = join_original(&scene);
+        // Each fills a page.
+        let (keys, value) = (
+            Vec::from_iter((0..12).map(|nth| format!("large{nth}"))),
+            vec![1; 300_000],
+        );
+        keys.chunks(1).for_each(|key| write_all(key, &value));
+        scene.spoil(&[ours], &[theirs], DelaysCalls("get", ms(400)));
+        scene.interrupt(ours);
+        sleep(ms(100));
+        for key in &keys {
+            call(ours, |node| node.put(key.clone().into(), Vec::new())).unwrap();
+        }
+        for _ in 0..20 {
+            sleep(ms(3_000));
+            scene.spoil(&[theirs], &[ours], Link::Breaks(1));
+            sleep(ms(450));
+            scene.spoil(&[theirs], &[ours], Link::Delays(ms(0)));
+        }
+        assert_eq!(scene.end(ours), Some(0));
+        assert!(
+            keys.iter()
+                .all(|key| original.value_of(key).unwrap() == value)
+        );
     });
 }

@@ -7,7 +7,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Host, ProcessId, any, below, ms, now, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, Scene, next_call};
+use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
 
 /// The first host dies with a write that only the third one has got, and cannot replay to the second. Returns
 /// the client, which stands still, and what the key had before.
@@ -52,7 +52,7 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
         scene.begin(&[last], move |judge, at, key| {
             judge.swap(at, key, Some(&before)).unwrap()
         });
-        sleep(ms(100));
+        sleep(ms(600));
         scene.kill(next);
         sleep(ms(500));
         scene.heal();
@@ -76,6 +76,23 @@ fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
         scene.heal();
         scene.resume(has_it);
         scene.settle();
+        kernel::resume(writer);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_late_replay_tells_no_new_owner_of_a_write_that_was_skipped() {
+    simulate(2, || {
+        let (mut scene, [joins, hosts @ ..]) = Scene::before_join::<5>("");
+        let ((writer, before), next) = (orphan(&scene, hosts), client(hosts[1]));
+        scene.judge.swap(&next, &scene.key, Some(&before)).unwrap();
+        scene.spoil(&[joins], &hosts, NO_PULLS);
+        scene.start(joins);
+        sleep(ms(2_000));
+        let read = scene.judge.read(&next, &scene.key).unwrap();
+        scene.judge.swap(&next, &scene.key, Some(&read)).unwrap();
+        scene.heal();
         kernel::resume(writer);
         scene.finish();
     });

@@ -1,13 +1,15 @@
 //! An attempt of a write comes late, or again, when much has happened since the first one.
 
+use thrifty_p2p::parallel::parallel_map;
+
 use crate::attempts::{attempt, write};
-use crate::cluster::{Cluster, client};
+use crate::cluster::{Cluster, client, stats};
 use crate::disk::Health;
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{self, Host, ProcessId, ms, sleep, up_to};
+use crate::kernel::{self, Host, ProcessId, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
+use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
 
 /// The first of `nodes` gets a write whose reply is lost. The client, which is returned, stands still.
 fn lose_reply<T: 'static>(
@@ -181,5 +183,58 @@ fn a_late_attempt_of_a_write_whose_condition_was_not_met_changes_nothing() {
         scene.judge.delete(&client(next), &scene.key).unwrap();
         sleep(ms(6_000));
         scene.finish();
+    });
+}
+
+#[test]
+fn a_retry_that_is_refused_says_that_the_write_may_have_taken_effect() {
+    simulate(1, || {
+        let (mut scene, [first, second]) = Scene::of("--data");
+        let writer = lose_reply(&scene, &[first, first], |_, at, key| {
+            let why = at.put(key.as_bytes(), b"").unwrap_err().to_string();
+            assert!(
+                why.contains("an earlier attempt may have taken effect"),
+                "{why}"
+            );
+        });
+        scene.cut_power(first);
+        scene.cut_power(second);
+        scene.start(first);
+        sleep(ms(4_000));
+        kernel::resume(writer);
+        scene.wait_for_calls();
+    });
+}
+
+#[test]
+fn a_retry_is_not_acknowledged_while_only_the_next_primary_has_the_write() {
+    simulate(1, || {
+        let (scene, [dies, next, last]) = Scene::of("");
+        scene.spoil(&[dies, next], &[last], NO_COPIES);
+        scene.begin(&[last], Judge::put);
+        sleep(ms(100));
+        scene.kill(dies);
+        sleep(ms(2_000));
+        scene.kill(next);
+        scene.finish();
+    });
+}
+
+#[test]
+fn attempts_at_the_old_and_the_new_primary_have_one_result() {
+    simulate(6, || {
+        let (mut scene, [joins, old, other]) = Scene::before_join("");
+        scene.spoil(
+            &[old],
+            &[other, joins],
+            DelaysCalls("replicate", up_to(300)),
+        );
+        scene.start(joins);
+        let twice = write(1, &scene.key, Some(b"once"), None);
+        let results = parallel_map(&[old, joins], 2, |host| {
+            assert!(eventually(ms(1_000), || stats(*host).is_some()));
+            attempt(*host, [twice.clone()])
+        });
+        assert_eq!(results[0], results[1]);
     });
 }

@@ -189,7 +189,11 @@ fn promises_hold_in_any_row_of_splits_and_restarts() {
                     cluster.start(host);
                 }
             });
-            // A node without a directory ends if it reaches no peer.
+            if round == 2 {
+                cluster.heal();
+                sleep(ms(6_000));
+            }
+            // A node without a directory ends if it reaches no peer, some seconds after its last attempt.
             while let Some(host) = (1..=nodes).find(|host| cluster.end(*host).is_some()) {
                 cluster.start(host);
             }

@@ -1,0 +1,129 @@
+//! What a data directory saves about its node, and when.
+
+use std::fs;
+
+use crate::cluster::Cluster;
+use crate::disk::Health;
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
+use crate::kernel::{Link, ms, sleep};
+use crate::run::simulate;
+use crate::scene::{NO_PULLS, Scene, next_call};
+use crate::story::has_logged;
+
+#[test]
+fn a_node_that_returns_keeps_a_moving_key_on_disk_until_it_has_moved() {
+    simulate(2, || {
+        let (mut scene, hosts @ [joins, _, returns, third]) =
+            Scene::before_join("--data --replicas 2");
+        scene.spoil(&[joins], &hosts, NO_PULLS);
+        scene.start(joins);
+        sleep(ms(500));
+        scene.kill(returns);
+        scene.start(returns);
+        sleep(ms(5_000));
+        hosts.into_iter().for_each(|host| scene.cut_power(host));
+        scene.start(returns);
+        scene.start(third);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_directory_that_was_cut_off_for_an_hour_after_its_start_offers_nothing() {
+    simulate(1, || {
+        let (mut scene, [owner, other]) = Scene::of("--data --replicas 1");
+        sleep(ms(3_000));
+        scene.kill(owner);
+        scene.settle();
+        scene.split(&[owner], Rejects);
+        scene.start_with(owner, "");
+        sleep(ms(4_000));
+        scene.stop(other);
+        scene.suspend(owner, ms(3_600_000));
+        scene.resume(other);
+        scene.heal();
+        scene.settle();
+        assert!(!has_logged(owner, "it offers them"));
+    });
+}
+
+#[test]
+fn directories_stay_recent_only_on_the_larger_side_of_a_split() {
+    simulate(1, || {
+        let cluster = Cluster::of(3, "--data");
+        sleep(ms(3_000));
+        cluster.split(&[3], Drops);
+        sleep(ms(12_000));
+        let used_at = || [1, 3].map(|host| fs::read(format!("{host}/lock")).unwrap()[..8].to_vec());
+        let before = used_at();
+        sleep(ms(10_000));
+        assert!(used_at()[0] > before[0] && used_at()[1] == before[1]);
+    });
+}
+
+#[test]
+fn another_sync_mode_is_on_disk_before_the_node_serves() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(2, "--data");
+        (1..=2).for_each(|host| cluster.cut_power(host));
+        let before = fs::read("1/node.json").unwrap();
+        // It waits for the other one, and saves no step.
+        cluster.start_with(1, "--sync interval");
+        sleep(ms(1_000));
+        assert_ne!(fs::read("1/node.json").unwrap(), before);
+    });
+}
+
+#[test]
+fn a_node_whose_sync_fails_does_not_save_that_it_has_its_keys() {
+    simulate(4, || {
+        let (mut scene, [joins, old]) = Scene::before_join("--data --sync interval");
+        scene.spoil(&[joins], &[old], DelaysCalls("pull", ms(100)));
+        scene.start(joins);
+        next_call("pull");
+        scene.set_disk(joins, Health::Stalled);
+        let state = || fs::read(format!("{joins}/node.json")).ok();
+        let before = state();
+        sleep(ms(5_000));
+        scene.set_disk(joins, Health::Failing);
+        assert_eq!((scene.wait_for_end(joins), state()), (4, before));
+    });
+}
+
+#[test]
+fn an_old_directory_that_is_forced_offers_nothing_to_the_restore_of_others() {
+    simulate(1, || {
+        let (mut scene, [old, first, second]) = Scene::of("--data");
+        sleep(ms(3_000));
+        scene.kill(old);
+        scene.settle();
+        scene.stop(first);
+        scene.suspend(second, ms(3_600_000));
+        scene.resume(first);
+        sleep(ms(10_000));
+        scene.black_out();
+        scene.start_with(old, "--force-bootstrap");
+        scene.settle();
+        assert!(!has_logged(old, "restored from its disks"));
+    });
+}
+
+/// With different numbers, the directory of a dead member could seem newer than those of the survivors.
+#[test]
+fn all_members_save_a_placement_with_the_same_number() {
+    simulate(2, || {
+        let mut cluster = Cluster::of(3, "--data");
+        for host in 1..=3 {
+            cluster.spoil(&[4], &[host], Link::Delays(ms(30) * host.into()));
+        }
+        cluster.start(4);
+        cluster.settle();
+        let numbers = [1, 2, 3, 4].map(|host| {
+            let state = fs::read(format!("{host}/node.json")).unwrap();
+            serde_json::from_slice::<serde_json::Value>(&state).unwrap()["settlement"]
+                .as_u64()
+                .unwrap()
+        });
+        assert_eq!(numbers, [numbers[0]; 4]);
+    });
+}
