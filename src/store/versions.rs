@@ -39,9 +39,19 @@ pub struct Value {
 impl Value {
     /// A value in one allocation with its key, which has at most 4 GiB.
     pub fn of(key: &[u8], value: &[u8]) -> Value {
+        // Most are short, and need no second allocation to be put together.
+        let bytes = match [0; 256].get_mut(..key.len() + value.len()) {
+            Some(both) => {
+                both[..key.len()].copy_from_slice(key);
+                both[key.len()..].copy_from_slice(value);
+                Arc::from(both)
+            }
+            None => [key, value].concat().into(),
+        };
         Value {
+            bytes,
             key_len: key.len() as u32,
-            ..Value::from([key, value].concat())
+            expires: false,
         }
     }
 

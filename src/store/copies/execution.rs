@@ -57,8 +57,7 @@ impl Execution {
             && !self.writes.is_replay()
         {
             lock.set_version(last.version);
-            let own = table.version(self.writes.key());
-            self.writes.follow(own.unwrap_or_default());
+            self.writes.follow(|key| table.version(key));
         }
     }
 

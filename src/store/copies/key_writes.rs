@@ -91,7 +91,7 @@ impl KeyWrites {
         };
         KeyWrites {
             stage: Stage::Replaying,
-            ..KeyWrites::new(Key::new(&copy.key), ticket, None, vec![write])
+            ..KeyWrites::new(copy.key(), ticket, None, vec![write])
         }
     }
 
@@ -106,6 +106,7 @@ impl KeyWrites {
     ) -> KeyWrites {
         let copy = UnfinishedCopy {
             key: key.bytes.to_vec(),
+            point: key.point,
             version: entry.version,
             replaces: None,
             id: Some(id),
@@ -150,11 +151,16 @@ impl KeyWrites {
         self.writes.last().map(|write| &write.entry)
     }
 
-    /// This process has that version of the key, and keeps no more copies that are older than these writes.
-    /// One with a condition follows only what it has read.
-    pub fn follow(&mut self, version: i64) {
-        for write in self.writes.iter_mut().filter(|_| !self.is_conditional) {
-            write.replaces = write.replaces.map(|read| read.max(version));
+    /// This process keeps no more copies that are older than these writes: they follow its `own` version. One
+    /// with a condition follows only what it has read.
+    pub fn follow(&mut self, own: impl FnOnce(Key<'_>) -> Option<i64>) {
+        if let Some(read) = self.writes.first().and_then(|first| first.replaces)
+            && !self.is_conditional
+        {
+            let replaces = own(self.key()).max(Some(read));
+            self.writes
+                .iter_mut()
+                .for_each(|write| write.replaces = replaces);
         }
     }
 

@@ -88,7 +88,7 @@ impl CopyReceiver {
             }
         }
         for copy in unfinished.finish_before(finished) {
-            self.storage.table.finish(Key::new(&copy.key), copy.version);
+            self.storage.table.finish(copy.key(), copy.version);
         }
         drop(unfinished);
         self.outcomes.forget(&skipped);
@@ -149,6 +149,7 @@ impl CopyReceiver {
         }
         let copy = UnfinishedCopy {
             key: key.bytes.to_vec(),
+            point: key.point,
             version,
             replaces: write.replaces,
             id: write.id,

@@ -13,7 +13,7 @@ use super::execution::Execution;
 use super::key_writes::KeyWrites;
 use crate::store::cluster::view::View;
 use crate::store::once::duplicates::Outcomes;
-use crate::store::placement::{Key, NodeId};
+use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
 use crate::store::storage::unfinished_copies::Orphan;
@@ -38,7 +38,7 @@ pub(super) fn start_replays(view: &View, storage: &Storage, open: &mut Vec<Execu
             if in_progress.contains(&sequence) || open.len() >= MAX_REPLAYS {
                 continue;
             }
-            match copy.orphaned(storage.table.look_up(Key::new(&copy.key))) {
+            match copy.orphaned(storage.table.look_up(copy.key())) {
                 Orphan::Replay(entry) => {
                     let ticket = view.take_tickets(Routing::begin_replay);
                     let writes = KeyWrites::replay(copy, entry, ticket);

@@ -137,7 +137,7 @@ impl Sweeper {
         for coordinator in self.storage.unfinished.coordinators() {
             let copies = self.storage.unfinished.of(&coordinator).all();
             for (_, copy) in copies {
-                let key = Key::new(&copy.key);
+                let key = copy.key();
                 if is_superfluous(key) && !self.lookup.wait_for_write(key, copy.version) {
                     return;
                 }

@@ -129,7 +129,7 @@ impl Outcomes {
         for coordinator in self.storage.unfinished.coordinators() {
             let copies = self.storage.unfinished.of(&coordinator).all();
             for (_, copy) in copies {
-                let key = Key::new(&copy.key);
+                let key = copy.key();
                 let is_replayed = routing.is_gone(&coordinator)
                     && self.storage.table.version(key) == Some(copy.version);
                 if wanted(key.point) && !is_replayed {

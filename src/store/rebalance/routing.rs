@@ -296,7 +296,8 @@ impl Routing {
         let Some(replicas) = self.replicas else {
             return Vec::new();
         };
-        let placements = self.placements.iter().chain(&*write.placements);
+        let dropped = write.placements.iter().filter(|old| !self.knows(old.id()));
+        let placements = self.placements.iter().chain(dropped);
         let mut targets: Vec<NodeId> = Vec::new();
         for owner in placements.flat_map(|known| known.owners(key, replicas)) {
             let has_it = owner == write.sequence.coordinator() || write.acked_by.contains(owner);

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::store::placement::NodeId;
+use crate::store::placement::{Key, NodeId};
 use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::table::Held;
 use crate::store::versions::Entry;
@@ -19,8 +19,10 @@ use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 /// A copy that may not be finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnfinishedCopy {
-    /// Its key.
+    /// The bytes of its key.
     pub key: Vec<u8>,
+    /// The point of that key.
+    pub point: u32,
     /// Its version.
     pub version: i64,
     /// As in [`PendingWrite`](crate::store::request::PendingWrite).
@@ -44,6 +46,14 @@ pub enum Orphan {
 }
 
 impl UnfinishedCopy {
+    /// Its key.
+    pub fn key(&self) -> Key<'_> {
+        Key {
+            bytes: &self.key,
+            point: self.point,
+        }
+    }
+
     /// What to do with the copy, whose coordinator is gone, when the table has that for its key.
     pub fn orphaned(&self, held: Option<Held>) -> Orphan {
         match held {
@@ -156,9 +166,13 @@ impl Copies {
     /// All writes with smaller numbers are finished. Returns their copies.
     pub fn finish_before(&mut self, sequence: i64) -> Vec<UnfinishedCopy> {
         self.finished = self.finished.max(sequence);
-        let rest = self.by_sequence.split_off(&self.finished);
-        let finished = std::mem::replace(&mut self.by_sequence, rest);
-        finished.into_values().collect()
+        let mut finished = Vec::with_capacity(self.by_sequence.range(..self.finished).count());
+        while let Some(first) = self.by_sequence.first_entry()
+            && *first.key() < self.finished
+        {
+            finished.push(first.remove());
+        }
+        finished
     }
 
     /// All unfinished copies, with the numbers of their writes.
@@ -189,6 +203,7 @@ mod tests {
     fn copy(key: &[u8], version: i64) -> UnfinishedCopy {
         UnfinishedCopy {
             key: key.to_vec(),
+            point: 0,
             version,
             replaces: None,
             id: None,

@@ -109,26 +109,29 @@ impl Primaries {
         writes: &[WriteRequest],
         on_sent: &dyn Fn(),
     ) -> Vec<WriteReply> {
-        let write = |write: &WriteRequest| {
-            let times = self.times_at(primary, write)?;
-            Some(from_request(write, times))
-        };
         // Without the primary's clock no deadline can be told.
-        let Some(writes) = writes.iter().map(write).collect::<Option<Vec<_>>>() else {
+        let Some(times) = self.times_at(primary, writes) else {
             return Vec::new();
         };
-        self.call(primary, writes, on_sent).unwrap_or_default()
+        let encode = || {
+            writes
+                .iter()
+                .zip(&times)
+                .map(|(write, times)| from_request(write, *times))
+                .collect()
+        };
+        self.call(primary, encode, on_sent).unwrap_or_default()
     }
 
     /// Calls a primary, which tells its clock.
     fn call(
         &self,
         primary: &NodeId,
-        writes: Vec<wire::Write>,
+        writes: impl Fn() -> Vec<wire::Write>,
         on_sent: &dyn Fn(),
     ) -> Option<Vec<WriteReply>> {
         let reply = self.pool.call(&primary.location, |client| {
-            client.send(|sender| sender.write_as_primary(writes.clone(), primary.generation))?;
+            client.send(|sender| sender.write_as_primary(writes(), primary.generation))?;
             on_sent();
             client.receive(|receiver| receiver.write_as_primary(Vec::new(), 0))
         });
@@ -141,13 +144,16 @@ impl Primaries {
         Some(results.into_iter().map(WriteReply::from).collect())
     }
 
-    /// The start and the deadline of a write by the clock of a process. None if that does not tell it.
-    fn times_at(&self, process: &NodeId, request: &WriteRequest) -> Option<(i64, i64)> {
+    /// The start and the deadline of each write by the clock of a process. None if that does not tell it.
+    fn times_at(&self, process: &NodeId, writes: &[WriteRequest]) -> Option<Vec<(i64, i64)>> {
         if self.clocks.is_needed(process, Instant::now()) {
-            self.call(process, Vec::new(), &|| ())?;
+            self.call(process, Vec::new, &|| ())?;
         }
         let now = Instant::now();
         let time = |time| self.clocks.time(process, time, now);
-        Some((time(request.started)?, time(request.deadline)?))
+        writes
+            .iter()
+            .map(|write| time(write.started).zip(time(write.deadline)))
+            .collect()
     }
 }
