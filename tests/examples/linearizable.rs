@@ -278,7 +278,7 @@ impl Register {
 
 #[test]
 fn every_history_of_an_atomic_register_is_accepted() {
-    for seed in 0..3000 {
+    for seed in 0..crate::long::amount(300, 3000) {
         let clients = 1 + seed as usize % 16;
         let register = Register::run(seed, clients, 100, 5);
         assert!(is_accepted(&register.history), "seed {seed}");

@@ -69,7 +69,10 @@ fn no_key_behind_a_firewall_that_rejects_is_called_missing() {
     let keys: Vec<Vec<u8>> = (0..40).map(|n| format!("key {n}").into_bytes()).collect();
     keys.iter()
         .for_each(|key| client(&nodes[0]).put(key, b"value").unwrap());
-    for reject in Reject::ALL {
+    for reject in Reject::ALL
+        .into_iter()
+        .take(crate::long::amount(1, usize::MAX))
+    {
         hosts.reject(&[0, 1], &[2, 3, 4], reject);
         let began = Instant::now();
         thread::scope(|scope| {

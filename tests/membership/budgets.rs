@@ -17,7 +17,7 @@ use thrifty_p2p::membership::{Config, Failure, Request, Status};
 
 /// The sizes of the networks. The largest ones belong to the long tests.
 fn sizes() -> impl Iterator<Item = usize> {
-    [10, 100, 1000].into_iter().take(amount(2, 3))
+    [10, 100, 1000].into_iter().take(amount(1, 3))
 }
 
 const fn millis(millis: u64) -> Duration {

@@ -77,7 +77,7 @@ fn all_nodes_agree_after_the_last_fault() {
     let replayed = number("MEMBERSHIP_SEED");
     let seeds = match replayed {
         Some(seed) => seed..=seed,
-        None => 1..=number("MEMBERSHIP_SEEDS").unwrap_or(amount(10, 200)),
+        None => 1..=number("MEMBERSHIP_SEEDS").unwrap_or(amount(4, 200)),
     };
     let mut tally = Tally::default();
     for seed in seeds {

@@ -242,6 +242,7 @@ impl Drop for Server {
 
 #[test]
 fn redis_and_memcached_are_measured_in_turn_with_the_store() {
+    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
     let ports = [free_port(), free_port()];
     let [port, other] = ports.map(|port| port.to_string());
@@ -283,6 +284,7 @@ fn redis_and_memcached_are_measured_in_turn_with_the_store() {
 
 #[test]
 fn etcd_is_measured_in_turn_with_the_store_by_values_of_every_size() {
+    long_test!();
     let folder = tempfile::tempdir().unwrap();
     let ports = [free_port(), free_port()];
     let [clients, peers] = ports.map(|port| format!("http://127.0.0.1:{port}"));

@@ -37,6 +37,7 @@ fn slow_down(stores: &Stores, time: Duration, load: &mut Child) {
 
 #[test]
 fn a_load_goes_on_while_the_store_is_slow() {
+    long_test!();
     let stores = Stores::start(3, &[]);
     let mut lines = Vec::new();
     for number in 0..LINES {
