@@ -1,4 +1,5 @@
-//! Does each part of the store use only those below it, as the table in `src/store/mod.rs` says?
+//! Does each part of the store use only those below it, as the table in `src/store/mod.rs` says? And do the
+//! files with the methods of one type call each other one way?
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -57,5 +58,58 @@ fn a_use_that_goes_up_is_found() {
     assert_eq!(
         forbidden("lookup/mod.rs", code),
         ["lookup/mod.rs uses store"]
+    );
+}
+
+/// The files that call each other in a circle by `self`, and those that call them. Each has methods of one type.
+fn in_circles(mut methods: BTreeMap<PathBuf, String>) -> Vec<PathBuf> {
+    let calls = |caller: &str, callee: &str| {
+        let (mut names, code) = (
+            callee.split(" fn ").skip(1),
+            caller.replace(char::is_whitespace, ""),
+        );
+        names.any(|rest| {
+            let name = rest.split(['(', '<']).next().unwrap();
+            code.contains(&format!("self.{name}(")) && !code.contains(&format!("fn{name}("))
+        })
+    };
+    while let Some(lowest) = methods.keys().find(|file| {
+        !methods
+            .values()
+            .any(|other| *other != methods[*file] && calls(&methods[*file], other))
+    }) {
+        methods.remove(&lowest.clone());
+    }
+    methods.into_keys().collect()
+}
+
+#[test]
+fn the_files_of_a_type_call_one_way() {
+    let mut types: BTreeMap<String, BTreeMap<PathBuf, String>> = BTreeMap::new();
+    let sources = files(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).into_iter();
+    for path in sources.filter(|path| path.extension().is_some_and(|it| it == "rs")) {
+        for block in fs::read_to_string(&path).unwrap().split("\nimpl ").skip(1) {
+            let (name, body) = block.split("\n}").next().unwrap().split_once('{').unwrap();
+            *types
+                .entry(name.into())
+                .or_default()
+                .entry(path.clone())
+                .or_default() += body;
+        }
+    }
+    let found: Vec<_> = types.into_values().flat_map(in_circles).collect();
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn a_circle_of_methods_is_found() {
+    let files = [
+        " fn a() { self.b() }",
+        " fn b() { self.a(self.c()) }",
+        " fn c() {}",
+    ];
+    assert_eq!(
+        in_circles(files.map(|code| (code.into(), code.into())).into()).len(),
+        2
     );
 }
