@@ -1,4 +1,4 @@
-//! `Clock`: the network's time as one node keeps it. Pure; `timekeeper` makes the calls.
+//! `Clock`: the network's time as one node keeps it. Pure; `time` makes the calls.
 //!
 //! Incarnations, versions and times of expiry are compared between nodes, and a wall clock may be
 //! wrong by years. So a network has a time of its own. It starts as the wall clock of the first

@@ -23,11 +23,12 @@ impl Node {
     }
 
     /// Exchanges all records with `location`, and waits until the ring accounts for them.
-    /// Returns whether it does. Blocks for two timeouts of a call at most.
+    /// Returns whether it does. Blocks for three timeouts of a call at most.
     ///
     /// # Errors
     /// See [`Error`]; it names the location.
     pub(crate) fn push_pull(&self, location: &Location) -> Result<bool, Error> {
+        self.take_time(location)?;
         let gossip = self.full_state();
         let timeout = config::CALL_TIMEOUT;
         let reply = self.call(timeout, location, |peer| peer.exchange(gossip))?;

@@ -161,7 +161,7 @@ impl Restart {
     }
 
     /// A forced node waits for no member, but must not start alone beside those that run: its entries may
-    /// be old. Calls each of them once. Returns whether it did.
+    /// be old. Calls each of them once. Returns whether the node is forced.
     pub fn call_members_if_forced(&self) -> bool {
         let is_forced = self.view.rebalance().is_forced();
         let saved = self.saved_placement().filter(|_| is_forced);

@@ -15,7 +15,7 @@ use thrift::protocol::{
 use thrifty_p2p::locator;
 use thrifty_p2p::membership::{Config, Failure, Request, Status};
 
-/// The sizes of the networks. The largest ones belong to the long tests.
+/// The sizes of the networks. The larger ones belong to the long tests.
 fn sizes() -> impl Iterator<Item = usize> {
     [10, 100, 1000].into_iter().take(amount(1, 3))
 }

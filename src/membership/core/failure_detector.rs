@@ -10,7 +10,7 @@
 //!
 //! If a helper does reach the member, only the link to it is cut. The node remembers the helper, by
 //! which the layer above can reach the member, and probes the member once a second until it
-//! replies.
+//! replies. The timers of a suspicion are in `apply`.
 //!
 //! # What proves that a process has ended
 //!

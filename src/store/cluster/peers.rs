@@ -114,6 +114,13 @@ impl Peers {
         self.calls.close_all(location);
     }
 
+    /// Lets the calls for pages fail that are in progress.
+    pub fn cancel_pulls(&self) {
+        for source in self.pages.slow(Duration::ZERO) {
+            self.pages.close_all(&source);
+        }
+    }
+
     /// The nodes to which a call has been in progress for longer than `time`.
     pub fn slow(&self, time: Duration) -> BTreeSet<Location> {
         let split = [&self.primaries, &self.owners].map(|pool| pool.slow(time));

@@ -51,7 +51,7 @@ impl Execution {
     }
 
     /// Publishes the version that is being written: a copy of another process with a smaller one is
-    /// told so, because this one may be undone by what the key had before.
+    /// told so, because this one may be undone by what the key had before. That fixes what it replaces.
     pub fn publish_version(&mut self, table: &Table) {
         if let (Some(lock), Some(last)) = (&self.lock, self.writes.last())
             && !self.writes.is_replay()

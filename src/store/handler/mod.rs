@@ -171,6 +171,7 @@ impl LocatorHandler for StoreHandler {
 
     fn stopped(&self) {
         self.view.stop();
+        self.peers.cancel_pulls();
         self.consensus.say_goodbye();
         self.threads.join();
         self.storage.disk().close();

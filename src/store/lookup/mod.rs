@@ -253,7 +253,8 @@ impl Lookup {
     }
 
     /// Waits until the coordinator of a write has finished it, for a second at most. False if it
-    /// has not, or is gone: then this node finishes the write itself (`copies::replay`).
+    /// has not, or is gone: then this node finishes the write itself (`copies::replay`), or waits for
+    /// the later write that has replaced it.
     pub fn wait_for_write(&self, key: Key<'_>, version: i64) -> bool {
         let is_gone = |node: &NodeId| self.view.routing().is_gone(node);
         let found = self
@@ -265,7 +266,6 @@ impl Lookup {
             return true;
         };
         if self.view.routing().is_gone(&coordinator) {
-            // What a later write has replaced is not replayed. It shares the end of that one.
             if let Some(later) = self.storage.table.look_up(key)
                 && later.entry.version > version
             {

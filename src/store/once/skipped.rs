@@ -15,7 +15,7 @@ use crate::store::placement::Key;
 use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::storage::unfinished_copies::UnfinishedCopy;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::versions::writer_of;
+use crate::store::versions::{undo_of, writer_of};
 
 /// Versions of a key that its primary did not know when it wrote a later one.
 pub(crate) struct Skipped {
@@ -24,7 +24,7 @@ pub(crate) struct Skipped {
 }
 
 impl Skipped {
-    /// Those between a version and the one that it `replaces`. None unless the one `held` here is among them.
+    /// Those between a version and the one that it `replaces`. None if the one `held` here shows that there are none.
     pub fn between(
         key: Key<'_>,
         replaces: Option<i64>,
@@ -32,9 +32,12 @@ impl Skipped {
         version: i64,
     ) -> Option<Skipped> {
         let versions = replaces?.saturating_add(1)..version;
-        is_skipped(held, &versions).then(|| Skipped {
-            key: key.bytes.to_vec(),
-            versions,
+        // An undo finds its own write here, which may have replaced others.
+        (is_skipped(held, &versions) || (held < version && undo_of(held) == version)).then(|| {
+            Skipped {
+                key: key.bytes.to_vec(),
+                versions,
+            }
         })
     }
 }

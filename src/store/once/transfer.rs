@@ -28,7 +28,7 @@ impl Outcomes {
     /// the source is not ready. Blocks for a few calls.
     pub fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
         let mut place = Some(0);
-        while let Some(at) = place {
+        while let Some(at) = place.filter(|_| !self.view.is_stopped()) {
             let writes = self
                 .peers
                 .pull(source, |client| client.pull_writes(pull.into(), at));
@@ -72,7 +72,7 @@ impl Outcomes {
                 }
             }
         }
-        true
+        place.is_none()
     }
 
     fn add_older(&self, peer: &NodeId) {

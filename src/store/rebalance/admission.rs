@@ -9,6 +9,7 @@
 //! first in sorted order of those that have no list. Any member may hold any key then, so each copies
 //! from all others before it answers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::sequence::WriteSequence;
@@ -103,6 +104,20 @@ impl Rebalance {
         });
         if is_confirmed {
             self.routing.reconfirmed_by = None;
+        }
+    }
+
+    /// This node has been isolated, so that the others may have declared it down: it stops
+    /// serving until every member has confirmed that it did not. `isolations` counts how
+    /// often that happened.
+    pub fn on_isolation(&mut self, isolations: u64) {
+        let has_peers = self.current().members().any(|node| *node != self.me);
+        // A confirmation from before this isolation proves nothing after it.
+        let is_fresh = self.reconfirmed_by.as_ref().is_some_and(BTreeSet::is_empty);
+        if self.isolations != isolations || (has_peers && !is_fresh) {
+            self.routing.isolations = isolations;
+            self.routing.reconfirmed_by = has_peers.then(BTreeSet::new);
+            self.changes += 1;
         }
     }
 }

@@ -4,7 +4,6 @@
 //! others declare it down and it rejoins as another [`NodeId`]. So each status names the
 //! receiver's generation that its sender knows, and of two statuses the later one counts.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::state::Rebalance;
@@ -15,20 +14,6 @@ use crate::store::placement::{NodeId, Placement};
 const MAX_PLACEMENTS: usize = 1_000;
 
 impl Rebalance {
-    /// This node has been isolated, so that the others may have declared it down: it stops
-    /// serving until every member has confirmed that it did not. `isolations` counts how
-    /// often that happened.
-    pub fn on_isolation(&mut self, isolations: u64) {
-        let has_peers = self.current().members().any(|node| *node != self.me);
-        // A confirmation from before this isolation proves nothing after it.
-        let is_fresh = self.reconfirmed_by.as_ref().is_some_and(BTreeSet::is_empty);
-        if self.isolations != isolations || (has_peers && !is_fresh) {
-            self.routing.isolations = isolations;
-            self.routing.reconfirmed_by = has_peers.then(BTreeSet::new);
-            self.changes += 1;
-        }
-    }
-
     /// The status to send to `receiver`.
     pub fn status_for(&self, receiver: &NodeId) -> RebalanceStatus {
         let is_leaving = self.members.leaving.contains(receiver);

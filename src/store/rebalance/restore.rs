@@ -1,7 +1,9 @@
 //! What the directories of nodes are worth when their processes start again.
 //!
 //! A node saves durably which placement it reads by, before it tells others that it has switched to
-//! it. All members of a placement hold all that they own in it before any member switches. So of all
+//! it (`wanted_save` in `state_machine`).
+//!
+//! All members of a placement hold all that they own in it before any member switches. So of all
 //! saved placements the newest one counts: the one with the largest *switch number*, which grows
 //! with each switch. Its members hold what was acknowledged, whatever others have: the others were
 //! away, and may have what was deleted since.

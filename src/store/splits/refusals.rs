@@ -20,7 +20,7 @@ use crate::store::consensus::waits_for;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 use crate::store::types::Refusal;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// How long it takes at most to find out that the process of a member that is down has ended, if a member on
 /// its host can tell.
@@ -41,6 +41,8 @@ pub(crate) struct Refusals {
     confirmations: Arc<Confirmations>,
     /// How many members there were when none was out of reach. 0 before this node has a list of placements.
     members_before_split: AtomicUsize,
+    /// Those members. Held to compare and replace them.
+    counted: Mutex<BTreeSet<Location>>,
     /// Until then the members that this node knew have time to answer before it calls them missing.
     searches_until: OnceLock<Instant>,
 }
@@ -56,6 +58,7 @@ impl Refusals {
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
             members_before_split: AtomicUsize::default(),
+            counted: Mutex::default(),
             searches_until: OnceLock::default(),
         })
     }
@@ -107,20 +110,20 @@ impl Refusals {
         self.check_missing()
     }
 
-    /// Remembers how many members there were before the first went out of reach. A node that has not
+    /// Remembers how many members there were before one of them went out of reach. A node that has not
     /// settled since counts those of the last settled placement that it has heard of.
     pub fn remember_members(&self, routing: &Routing) {
-        let out_of_reach = self.view.out_of_reach();
-        if out_of_reach.is_empty() && routing.is_settled() {
-            let members = routing.current().members().len();
-            self.members_before_split.store(members, Relaxed);
-        } else if self.members_before_split.load(Relaxed) == 0
-            && let Some(read) = routing.read_placement()
-        {
-            let settled = read.members().map(|node| node.location.clone());
-            let all: BTreeSet<Location> = settled.chain(out_of_reach).collect();
-            self.members_before_split.store(all.len(), Relaxed);
+        let Some(read) = routing.read_placement() else {
+            return;
+        };
+        let members: BTreeSet<_> = read.members().map(|node| node.location.clone()).collect();
+        let (out_of_reach, mut counted) = (self.view.out_of_reach(), self.counted.lock());
+        if counted.is_empty() {
+            counted.extend(members.into_iter().chain(out_of_reach));
+        } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
+            *counted = members;
         }
+        self.members_before_split.store(counted.len(), Relaxed);
     }
 
     /// Are more than half of the members out of reach?

@@ -111,3 +111,16 @@ fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
         cluster.settle();
     });
 }
+
+#[test]
+fn a_node_that_leaves_does_not_wait_for_a_page() {
+    simulate(1, || {
+        let (mut scene, [joins, old]) = Scene::before_join("");
+        scene.spoil(&[joins], &[old], NO_PULLS);
+        scene.start(joins);
+        sleep(ms(500));
+        scene.interrupt(joins);
+        sleep(ms(3_000));
+        assert_eq!(scene.end(joins), Some(0));
+    });
+}

@@ -237,3 +237,21 @@ fn nodes_that_have_all_declared_each_other_down_form_a_network_again() {
         scene.finish();
     });
 }
+
+#[test]
+fn a_joiner_that_dies_before_it_has_keys_lets_the_others_call_a_key_missing() {
+    simulate(1, || {
+        let (mut scene, [first]) = Scene::of("");
+        scene.spoil(&[2, 3], &[first], NO_PULLS);
+        (2..=3).for_each(|host| scene.start(host));
+        sleep(ms(500));
+        scene.cut_power(3);
+        scene.heal();
+        scene.settle();
+        sleep(ms(100));
+        assert_eq!(
+            [1, 2].map(|host| client(host).get(b"missing").unwrap()),
+            [None, None]
+        );
+    });
+}
