@@ -89,7 +89,7 @@ impl Coordinator {
     /// Sends what owners lack, to all owners at the same time. False if one did not reply.
     pub(super) fn replicate_round(&self, open: &mut [Execution]) -> bool {
         for execution in open.iter_mut() {
-            execution.publish_version(&self.storage.table);
+            execution.publish_version();
             execution.check_id(&self.outcomes);
         }
         // They come to disk here while the copies are on their way.

@@ -6,7 +6,6 @@ use crate::store::durable::row::Change;
 use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::KeyGuard;
-use crate::store::table::Table;
 use crate::sys::Instant;
 
 /// Writes of one key in progress.
@@ -51,13 +50,12 @@ impl Execution {
     }
 
     /// Publishes the version that is being written: a copy of another process with a smaller one is
-    /// told so, because this one may be undone by what the key had before. That fixes what it replaces.
-    pub fn publish_version(&mut self, table: &Table) {
+    /// told so, because this one may be undone by what the key had before.
+    pub fn publish_version(&self) {
         if let (Some(lock), Some(last)) = (&self.lock, self.writes.last())
             && !self.writes.is_replay()
         {
             lock.set_version(last.version);
-            self.writes.follow(|key| table.version(key));
         }
     }
 

@@ -7,8 +7,8 @@
 //!   a refused write never takes effect, not even if its copies survive the primary.
 //! * **Replaying.** The primary is gone. This process sends the copy that it got to the other owners.
 //!
-//! While keys move, two processes may write one key. An undo could then replace the write of the other
-//! one. So the write goes on instead, and its caller is told that it may take effect.
+//! While keys move, another process may replay a write of the key or, if it is older, write it. An undo
+//! could replace that. So the write goes on instead, and its caller is told that it may take effect.
 
 use std::sync::Arc;
 
@@ -151,19 +151,6 @@ impl KeyWrites {
         self.writes.last().map(|write| &write.entry)
     }
 
-    /// This process keeps no more copies that are older than these writes: they follow its `own` version. One
-    /// with a condition follows only what it has read.
-    pub fn follow(&mut self, own: impl FnOnce(Key<'_>) -> Option<i64>) {
-        if let Some(read) = self.writes.first().and_then(|first| first.replaces)
-            && !self.is_conditional
-        {
-            let replaces = own(self.key()).max(Some(read));
-            self.writes
-                .iter_mut()
-                .for_each(|write| write.replaces = replaces);
-        }
-    }
-
     /// A replay goes on without the id of its write if that `was_skipped`.
     pub fn drop_id_if(&mut self, was_skipped: impl Fn(WriteId, WriteOutcome) -> bool) {
         for write in &mut self.writes {
@@ -224,6 +211,7 @@ impl KeyWrites {
             newest = self.ticket.sequence().next_version(now, newest);
             write.entry.version = newest;
             write.outcome.version = newest;
+            write.replaces = None;
         }
         self.has_overtaken = true;
         self.ticket.forget_acks();

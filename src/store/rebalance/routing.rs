@@ -255,8 +255,7 @@ impl Routing {
         self.current().primary(key)
     }
 
-    /// May a process that was the primary of `key` before this node still write it? What a write finds
-    /// is certain only afterwards.
+    /// May a process that was the primary of `key` before this node still write it?
     pub fn has_other_writer(&self, key: Key<'_>) -> bool {
         let (_, before) = self.placements.split_last().expect("never empty");
         let mut primaries = before.iter().filter_map(|known| known.primary(key));

@@ -148,8 +148,7 @@ impl Primary {
     }
 
     /// Starts the writes of the keys whose primary this node is, if it is the process that is
-    /// meant. Those whose results depend on what the key has wait until the primary before has ended
-    /// its own.
+    /// meant. They wait until the primary before has ended its own: a key has one writer at a time.
     fn begin_writes<'a>(
         &self,
         primary: &NodeId,
@@ -159,9 +158,7 @@ impl Primary {
         let tickets: Vec<_> = self.view.take_tickets(|routing| {
             let may_write = routing.me() == primary && self.view.is_current(routing);
             let begin = |locked: &LockedKey<'_>| {
-                let mut requests = locked.indexes.iter().map(|index| &batch.requests[*index]);
-                let must_wait = requests.any(WriteRequest::depends_on_value)
-                    && routing.has_other_writer(locked.key);
+                let must_wait = routing.has_other_writer(locked.key);
                 if may_write && must_wait && routing.primary(locked.key) == Some(primary) {
                     return Err(WriteReply::Unfinished);
                 }
@@ -264,8 +261,10 @@ impl Primary {
         let condition = chosen().find_map(|request| request.condition);
         if condition.is_some() {
             writes = writes.conditional();
+        }
+        if chosen().any(WriteRequest::depends_on_value) {
             // From now on older copies of others are rejected. One that came before is waited
-            // for: the condition is looked at again when it is finished.
+            // for: the key is read again when it is finished.
             locked.lock.set_version(writes.version());
             if self.storage.table.version(locked.key) > Some(read) {
                 self.coordinator.abandon(&writes);
