@@ -26,7 +26,7 @@ impl Rebalance {
         routing.is_admitted = true;
         routing.read = Some(current.clone());
         routing.holds_read = false;
-        routing.placements = Arc::new(vec![current]);
+        routing.replace_list(vec![current]);
         self.restart();
     }
 
@@ -43,7 +43,7 @@ impl Rebalance {
         routing.is_admitted = false;
         routing.reconfirmed_by = None;
         routing.read = None;
-        routing.placements = Arc::new(vec![current]);
+        routing.replace_list(vec![current]);
         self.restart();
     }
 
@@ -51,7 +51,7 @@ impl Rebalance {
         let current = self.current().clone();
         self.agree_on(history.replicas, history.stops_on_split);
         let routing = &mut self.routing;
-        routing.placements = Arc::new(history.placements);
+        routing.replace_list(history.placements);
         routing.read = routing.placement(history.read_placement_id).cloned();
         routing.holds_read = false;
         self.switch_number = self.switch_number.max(history.switch_number);

@@ -44,6 +44,9 @@ pub struct Routing {
     /// This node holds what it owns in the read placement. False at first where no member
     /// was admitted: each member must first receive what the others hold.
     pub(super) holds_read: bool,
+    /// The placements of this list in which it was synced. Others may have switched to one of them though
+    /// this node has not, because the next one came first.
+    pub(super) synced: BTreeSet<u64>,
     pub(super) phase: Phase,
     pub(super) is_admitted: bool,
     /// None while this node may serve. After an isolation: the members that have confirmed
@@ -77,6 +80,7 @@ impl Routing {
             placements: Arc::new(vec![alone]),
             read: None,
             holds_read: false,
+            synced: BTreeSet::new(),
             phase: Phase::Installed,
             is_admitted: false,
             reconfirmed_by: None,
@@ -86,6 +90,12 @@ impl Routing {
             missing: Vec::new(),
             epoch: Arc::default(),
         }
+    }
+
+    /// Goes on with another list of placements.
+    pub(super) fn replace_list(&mut self, placements: Vec<Arc<Placement>>) {
+        self.placements = Arc::new(placements);
+        self.synced.clear();
     }
 
     /// This process.
@@ -238,9 +248,8 @@ impl Routing {
             return false;
         }
         let read = self.read.as_ref().and_then(|read| index(read.id()));
-        let is_last = asked + 1 == self.placements.len();
         let was_settled = read.is_some_and(|read| asked <= read) && self.holds_read;
-        was_settled || (read.is_some() && is_last && self.phase >= Phase::Synced)
+        was_settled || self.synced.contains(&placement_id)
     }
 
     /// Has this node all that was finished of `key`, as an owner in the placement that reads use?

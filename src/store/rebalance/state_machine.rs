@@ -178,6 +178,8 @@ impl Rebalance {
         }
         if self.is_ready_for(Phase::Synced) && self.may_be_synced() {
             self.routing.phase = Phase::Synced;
+            let current = self.current().id();
+            self.routing.synced.insert(current);
             self.routing.holds_read |= self.reads_by_current();
         }
         if self.is_ready_for(Phase::Switched) && self.may_switch() {
@@ -189,7 +191,7 @@ impl Rebalance {
         let all_switched = self.all_peers_have_switched();
         // Without the confirmations that the old placement requires, it must not be forgotten.
         if self.phase == Phase::Switched && all_switched && self.has_quorum {
-            self.routing.placements = Arc::new(vec![self.current().clone()]);
+            self.routing.replace_list(vec![self.current().clone()]);
             self.offers_all = false;
             self.routing.phase = Phase::Settled;
         }

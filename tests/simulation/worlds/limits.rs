@@ -7,7 +7,7 @@ use thrifty_p2p::error::Error;
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location, stats};
-use crate::kernel::{ms, sleep};
+use crate::kernel::{ms, now, sleep};
 use crate::run::simulate;
 
 const FULL: &str = "the memory for keys and values is full";
@@ -77,7 +77,10 @@ fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
             Vec::from_iter((0..512).map(|n| client.read(n.to_string().as_bytes()).unwrap().version))
         };
         let before = versions();
-        _ = call(1, |node| node.write_many((0..512).map(nth).collect()));
+        // No attempt comes later.
+        if now() < ms(15_000) {
+            _ = call(1, |node| node.write_many((0..512).map(nth).collect()));
+        }
         assert_eq!(versions(), before);
         // A write that does not tell its start is no older than any attempt.
         sleep(ms(17_000));

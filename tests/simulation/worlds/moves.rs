@@ -1,11 +1,13 @@
 //! Keys move while something else happens.
 
-use crate::cluster::client;
+use thrifty_p2p::diststore::Phase;
+
+use crate::cluster::{client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{Link, any, ms, sleep, up_to};
+use crate::kernel::{Link, any, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_PULLS, Scene, next_call};
+use crate::scene::{NO_PULLS, Scene, next_call, owners};
 
 #[test]
 fn a_key_is_read_written_and_listed_in_every_step_of_its_move() {
@@ -253,5 +255,43 @@ fn a_joiner_that_dies_before_it_has_keys_lets_the_others_call_a_key_missing() {
             [1, 2].map(|host| client(host).get(b"missing").unwrap()),
             [None, None]
         );
+    });
+}
+
+#[test]
+fn a_deletion_that_found_nothing_removes_no_value_of_the_next_primary() {
+    simulate(2, || {
+        let (scene, [leaves, next, last]) = Scene::of("");
+        scene.delete(leaves);
+        scene.spoil(&[leaves], &[next, last], DelaysCalls("replicate", ms(600)));
+        scene.begin(&[leaves], Judge::delete);
+        next_call("replicate");
+        scene.interrupt(leaves);
+        sleep(ms(200));
+        assert!(scene.put(next));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_is_read_when_a_node_joins_while_only_some_members_have_switched() {
+    simulate(2, || {
+        let (mut scene, [early, late]) = Scene::before_join("--replicas 1");
+        let mut keys = (0..).map(|number| format!("stays{number}"));
+        scene.key = keys.find(|key| owners::<2>(key)[0] == late).unwrap();
+        assert!(scene.put(late));
+        scene.spoil(&[early], &[late], DelaysCalls("pull_writes", ms(300)));
+        scene.start(early);
+        while next_call("pull_writes").0 != early {}
+        sleep(ms(200));
+        // The old member does not hear in time that the new one has its keys.
+        scene.spoil(&[early], &[late], Link::Delays(ms(200)));
+        let has_switched = || stats(early).is_some_and(|it| it.phase >= Some(Phase::SWITCHED));
+        assert!(eventually(ms(5_000), has_switched));
+        scene.spoil(&[3], &[early, late], NO_PULLS);
+        scene.start_with(3, &format!("-h {}", location(late)));
+        sleep(ms(1_000));
+        assert!(scene.read(early).is_some());
+        scene.finish();
     });
 }

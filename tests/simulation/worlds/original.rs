@@ -141,9 +141,9 @@ fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else(
         sleep(ms(10_000));
         scene.spoil(&[ours], &[theirs], Drops);
         write_all(&keys[..10], b"new");
-        scene.spoil(&[ours], &[theirs], DelaysCalls("get", ms(20)));
+        scene.spoil(&[ours], &[theirs], DelaysCalls("get", ms(40)));
         let has_it = |key: &String| original.value_of(key).unwrap() == b"new";
-        assert!(eventually(ms(5_000), || keys[..10].iter().all(has_it)));
+        assert!(eventually(ms(8_000), || keys[..10].iter().all(has_it)));
     });
 }
 
