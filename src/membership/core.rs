@@ -102,6 +102,8 @@ pub struct Membership {
     /// Members that are DOWN and may be running, each with the time since when: there is no proof
     /// that their processes have ended (see `failure_detector`).
     out_of_reach: BTreeMap<Location, Duration>,
+    /// The last incarnations of members that were just declared gone, and until when they are ignored.
+    declared_gone: BTreeMap<Location, (i64, Duration)>,
     /// They are not forgotten without proof.
     keeps_out_of_reach: bool,
     /// Members that the layer above reported as unreachable: their suspect timeouts are short.
@@ -175,6 +177,7 @@ impl Membership {
             indirect_probes: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             out_of_reach: BTreeMap::new(),
+            declared_gone: BTreeMap::new(),
             keeps_out_of_reach: false,
             urgent: BTreeSet::new(),
             probe_queue: Timers::default(),

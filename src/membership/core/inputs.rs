@@ -11,6 +11,9 @@ use crate::membership::event::EventKind;
 use crate::membership::gossip::Gossip;
 use crate::membership::member::Status;
 
+/// How long it takes at most until all nodes are told that a member is gone. Until then they gossip its record.
+const DECLARING_TIME: Duration = Duration::from_secs(60);
+
 impl Membership {
     /// Adds a seed: the node calls it until it is live, and again whenever it is not.
     pub fn seed(&mut self, now: Now, location: Location) {
@@ -23,6 +26,8 @@ impl Membership {
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         self.advance_to(now);
         self.expire_calls();
+        self.declared_gone
+            .retain(|_, (_, until)| now.monotonic < *until);
         self.run_timers();
         self.probe_queued();
         self.probe();
@@ -148,7 +153,9 @@ impl Membership {
     pub fn declare_gone(&mut self, now: Now, location: &Location) -> bool {
         self.advance_to(now);
         let is_out_of_reach = self.out_of_reach.contains_key(location);
-        if is_out_of_reach {
+        if is_out_of_reach && let Some(member) = self.table.get(location) {
+            let ignored = (member.incarnation, now.monotonic + DECLARING_TIME);
+            self.declared_gone.insert(location.clone(), ignored);
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
         }

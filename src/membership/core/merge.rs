@@ -155,10 +155,19 @@ impl Membership {
     fn merge_other(&mut self, member: &Member) -> Result<Merge, RejectReason> {
         // Nearly all records that arrive are known, so these cases come first.
         let known = self.table.get(&member.location);
+        let is_declared =
+            |(last, _): &(i64, _)| member.status != Status::Alive && member.incarnation <= *last;
         let is_new = match known {
             Some(known) if known == member => return Ok(Merge::Unchanged),
             Some(known) if !member.supersedes(known) => return Ok(Merge::Stale),
             Some(known) => !known.status.is_live(),
+            None if self
+                .declared_gone
+                .get(&member.location)
+                .is_some_and(is_declared) =>
+            {
+                return Ok(Merge::Unchanged);
+            }
             None => true,
         };
         if member.incarnation > self.max_incarnation(1) {

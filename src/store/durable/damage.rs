@@ -95,7 +95,7 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
         }
     }
     let journals = journals(database)?;
-    // Fjall would make these anew. It has a keyspace of its own beside that of the rows.
+    // Fjall would make these again. It has a keyspace of its own beside that of the rows.
     lacking = lacking.or((keyspaces < 2).then(|| database.join(KEYSPACES)));
     lacking = lacking.or(journals.is_empty().then(|| database.join("*.jnl")));
     if let Some(lacking) = lacking {

@@ -7,7 +7,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::key::KeyStatus;
 use thrifty_p2p::status::store::StoreStatus;
 
-use crate::cluster::{Cluster, client, location};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Rejects};
 use crate::kernel::{self, Host, ms, sleep};
@@ -85,5 +85,24 @@ fn a_key_that_is_too_long_for_a_message_is_not_sent() {
         Cluster::of(1, "--max-value 1000");
         let why = client(1).put(&[0; 300_000], b"").unwrap_err();
         assert!(matches!(why, Error::Usage(_)), "{why}");
+    });
+}
+
+#[test]
+fn gossip_does_not_bring_back_a_member_that_is_being_declared_gone() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, "");
+        cluster.kill(3);
+        cluster.settle();
+        cluster.spoil(
+            &[kernel::host()],
+            &[2],
+            DelaysCalls("declare_gone", ms(1_500)),
+        );
+        cluster.declare_gone(3);
+        sleep(ms(70_000));
+        for host in 1..=2 {
+            assert_eq!(stats(host).unwrap().silent.unwrap_or_default(), []);
+        }
     });
 }
