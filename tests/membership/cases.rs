@@ -230,6 +230,24 @@ fn a_member_is_silent_until_one_node_has_proof_that_its_process_has_ended() {
 }
 
 #[test]
+fn proof_of_an_end_reaches_a_node_that_its_rumor_has_missed() {
+    for seed in 0..20 {
+        let mut simulator = network(5, 5, seed);
+        simulator.kill(2, true);
+        simulator.run(seconds(10));
+        // Too short for a suspicion, or so long that each side removes the other.
+        simulator.network.partition(vec![0, 0, 0, 0, 1]);
+        simulator.prove_end(0, 2);
+        simulator.run(millis([400, 30_000][seed as usize % 2]));
+        simulator.network.heal();
+        simulator.run(seconds(10));
+        for id in [0, 1, 3, 4] {
+            assert_eq!(out_of_reach(&simulator, id), [], "seed {seed}, host {id}");
+        }
+    }
+}
+
+#[test]
 fn a_silent_member_is_not_forgotten_by_a_node_that_must_keep_it() {
     let config = Config {
         down_retention: seconds(20),

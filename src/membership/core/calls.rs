@@ -20,7 +20,8 @@ impl Membership {
         if self.is_legacy(peer) {
             self.call(peer, Purpose::ProbeLegacy, Request::GetAll);
         } else {
-            let gossip = self.gossip_for(peer, self.is_alone());
+            let ended = (purpose == Purpose::Probe).then(|| self.sample_ended());
+            let gossip = self.gossip_for(peer, self.is_alone(), ended.flatten());
             self.call(peer, purpose, Request::Exchange(gossip));
         }
         true
@@ -34,7 +35,7 @@ impl Membership {
             .map(|last| last + config::PUSH_PULL_INTERVAL);
         if next.is_none_or(|next| now >= next) && self.can_call() {
             self.last_push_pull = Some(now);
-            let gossip = self.gossip_for(peer, true);
+            let gossip = self.gossip_for(peer, true, None);
             self.call(peer, Purpose::Probe, Request::Exchange(gossip));
         }
     }
@@ -80,12 +81,30 @@ impl Membership {
         }
     }
 
-    /// The request for `peer`: this node's rumors, or every record if `full`.
-    fn gossip_for(&self, peer: &Location, full: bool) -> Gossip {
+    /// Is there proof that the process of this DOWN member has ended?
+    fn has_ended(&self, member: &Member) -> bool {
+        let is_down = member.status == Status::Down && !member.is_legacy();
+        is_down && !self.out_of_reach.contains_key(&member.location)
+    }
+
+    /// A random member that has ended. Each probe tells of one: a rumor can miss a node, and no digest
+    /// shows that a node lacks a proof.
+    fn sample_ended(&mut self) -> Option<Location> {
+        if self.table.tombstones() == 0 {
+            return None;
+        }
+        let ended = self.table.iter().filter(|member| self.has_ended(member));
+        let ended: Vec<&Member> = ended.collect();
+        Some(self.rng.choose(&ended)?.location.clone())
+    }
+
+    /// The request for `peer`: this node's rumors and the record of `ended`, or every record if `full`.
+    fn gossip_for(&self, peer: &Location, full: bool, ended: Option<Location>) -> Gossip {
         let digest = self.contacts.get(peer).and_then(|contact| contact.digest);
         let has_other_digest = digest.is_some_and(|digest| digest != self.digest());
         let may_lack_own = has_other_digest || self.status_of(peer) != Some(Status::Alive);
-        let included = self.locations_for(peer, full, may_lack_own);
+        let mut included = self.locations_for(peer, full, may_lack_own);
+        included.extend(&ended);
         Gossip {
             full,
             ..self.gossip_of(self.records(included))
@@ -111,14 +130,9 @@ impl Membership {
             let left = self.time_to_forget(&member.location)?;
             Some((member.location.clone(), left))
         });
-        let is_down = |member: &&Member| member.status == Status::Down && !member.is_legacy();
-        let down = members
-            .iter()
-            .filter(is_down)
-            .map(|member| &member.location);
-        let ended = down.filter(|location| !self.out_of_reach.contains_key(*location));
+        let ended = members.iter().filter(|member| self.has_ended(member));
         Gossip {
-            ended: ended.cloned().collect(),
+            ended: ended.map(|member| member.location.clone()).collect(),
             forget_in: forget_in.collect(),
             sender: self.me.clone(),
             network: self.network.clone(),

@@ -21,7 +21,8 @@
 //! - the member's own word: its record LEFT, or the record of a new process at its location;
 //! - another process that answers at its location;
 //! - the kernel of its host, asked by a member that runs there too
-//!   ([`process_ended`](Membership::process_ended)). One such witness is enough: it tells the others;
+//!   ([`process_ended`](Membership::process_ended)). One such witness is enough: it tells the others,
+//!   and their probes repeat it;
 //! - an operator's word ([`declare_gone`](Membership::declare_gone)).
 //!
 //! A refused connection is none. The host of a process that has ended refuses, and so does a firewall
