@@ -9,6 +9,10 @@
 //!
 //! Replies are delivered on the thread that made the call, so a thread that submits an item does not
 //! have to wait for its reply. A queue has at most as many items as there are calls in progress.
+//!
+//! A process may `fork()` as soon as its last reply is delivered. The child makes queues of its own. An
+//! idle sender waits on a channel, not on a condition variable: parking_lot lists waiting threads in one
+//! table for all locks, and the child would inherit an entry without its thread.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,9 +20,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::{ArcSwap, Guard};
+
 use crate::batches::fitting;
 use crate::location::Location;
-use crate::sys::{Condvar, Instant, Mutex, mpsc, process, thread};
+use crate::sys::{Instant, Mutex, mpsc, process, thread};
 
 /// While a call takes longer than this, a thread that submits an item makes the next call.
 const MAX_WAIT: Duration = Duration::from_millis(20);
@@ -50,7 +56,7 @@ type Call<Q, A> = dyn Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync;
 pub type OnReply<A> = Box<dyn FnOnce(Option<A>) + Send>;
 
 /// Batches items `Q`, whose replies are `A`. A cheap handle, shared by threads.
-pub struct Batcher<Q, A>(Arc<Shared<Q, A>>);
+pub struct Batcher<Q, A>(Arc<ArcSwap<Shared<Q, A>>>);
 
 impl<Q, A> Clone for Batcher<Q, A> {
     fn clone(&self) -> Batcher<Q, A> {
@@ -59,7 +65,9 @@ impl<Q, A> Clone for Batcher<Q, A> {
 }
 
 struct Shared<Q, A> {
-    call: Box<Call<Q, A>>,
+    /// The process whose threads use the queues.
+    process: u32,
+    call: Arc<Call<Q, A>>,
     max_wait: Duration,
     max_size: usize,
     /// The queues of the peers for which there is something to do, or was lately. Held briefly, never
@@ -72,8 +80,8 @@ struct Queue<Q, A> {
     waiting: VecDeque<(Q, OnReply<A>)>,
     /// When the newest call started, if one is in flight or about to be.
     busy_since: Option<Instant>,
-    /// Wakes the sender that waits for work, a thread of that process. None while all of them make calls.
-    idle_sender: Option<(u32, Arc<Condvar>)>,
+    /// Wakes the sender that waits for work. None while all of them make calls.
+    idle_sender: Option<mpsc::Sender<()>>,
 }
 
 impl<Q, A> Default for Queue<Q, A> {
@@ -101,12 +109,29 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         max_size: usize,
         call: impl Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync + 'static,
     ) -> Batcher<Q, A> {
-        Batcher(Arc::new(Shared {
-            call: Box::new(call),
+        Batcher(Arc::new(ArcSwap::from_pointee(Shared {
+            process: process::id(),
+            call: Arc::new(call),
             max_wait,
             max_size,
             queues: Mutex::default(),
-        }))
+        })))
+    }
+
+    /// What the threads of this process share.
+    fn shared(&self) -> Guard<Arc<Shared<Q, A>>> {
+        let (shared, process) = (self.0.load(), process::id());
+        if shared.process == process {
+            return shared;
+        }
+        let own = Shared {
+            process,
+            call: shared.call.clone(),
+            queues: Mutex::default(),
+            ..**shared
+        };
+        self.0.compare_and_swap(&shared, Arc::new(own));
+        self.0.load()
     }
 
     /// Sends each item to its peer, and returns the replies in order: None for an item whose call gave
@@ -131,19 +156,21 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
 
     /// Sends each item to its peer. May make one call on this thread, and block as long as that takes.
     pub fn submit(&self, items: Vec<(Location, Q, OnReply<A>)>) {
-        let mut idle = self.0.enqueue(items);
+        let shared = self.shared();
+        let mut idle = shared.enqueue(items);
         let own = idle.pop();
-        idle.iter().for_each(|peer| self.0.hand_over(peer));
+        idle.iter().for_each(|peer| shared.hand_over(peer));
         if let Some(peer) = own {
-            deliver(self.0.call_next(&peer, None, None));
-            self.0.hand_over(&peer);
+            deliver(shared.call_next(&peer, None, None));
+            shared.hand_over(&peer);
         }
     }
 
     /// Sends each item to its peer. Never blocks, but if no thread can be started.
     pub fn post(&self, items: Vec<(Location, Q, OnReply<A>)>) {
-        let idle = self.0.enqueue(items);
-        idle.iter().for_each(|peer| self.0.hand_over(peer));
+        let shared = self.shared();
+        let idle = shared.enqueue(items);
+        idle.iter().for_each(|peer| shared.hand_over(peer));
     }
 }
 
@@ -183,7 +210,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         &self,
         peer: &Location,
         before: Option<Replies<A>>,
-        sender: Option<&Arc<Condvar>>,
+        sender: Option<&mpsc::Sender<()>>,
     ) -> Option<Replies<A>> {
         let before = Cell::new(before);
         let on_sent = || deliver(before.take());
@@ -193,8 +220,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             .and_then(|queue| queue.take_batch(self.max_size));
         if let (None, Some(sender)) = (&batch, sender) {
             let queue = queues.entry(peer.clone()).or_default();
-            let idle = || (process::id(), sender.clone());
-            queue.idle_sender.get_or_insert_with(idle);
+            queue.idle_sender.get_or_insert_with(|| sender.clone());
         }
         drop(queues);
         let replies = batch.map(|(items, mut on_replies)| {
@@ -242,13 +268,12 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             }
             return;
         }
-        match queue.idle_sender.take() {
-            // A child of `fork()` has the memory of its parent, and none of its threads.
-            Some((process, sender)) if process == process::id() => {
-                sender.notify_one();
-                return;
-            }
-            _ => (),
+        if queue
+            .idle_sender
+            .take()
+            .is_some_and(|idle| idle.send(()).is_ok())
+        {
+            return;
         }
         drop(queues);
         let (shared, to) = (self.clone(), peer.clone());
@@ -260,7 +285,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     }
 
     /// Makes calls until the queue is idle.
-    fn make_calls(&self, peer: &Location, sender: Option<&Arc<Condvar>>) {
+    fn make_calls(&self, peer: &Location, sender: Option<&mpsc::Sender<()>>) {
         let mut replies = self.call_next(peer, None, sender);
         while replies.is_some() {
             replies = self.call_next(peer, replies, sender);
@@ -269,32 +294,30 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
 
     /// What a sender does.
     fn run_sender(&self, peer: &Location) {
-        let wake = Arc::new(Condvar::new());
         loop {
+            let (wake, woken) = mpsc::channel();
             self.make_calls(peer, Some(&wake));
-            let mut queues = self.queues.lock();
-            let is_idle = |queues: &mut BTreeMap<Location, Queue<Q, A>>| {
-                let queue = queues.get(peer);
-                let sender = queue.and_then(|queue| queue.idle_sender.as_ref());
-                sender.is_some_and(|(_, sender)| Arc::ptr_eq(sender, &wake))
-            };
-            wake.wait_while_for(&mut queues, is_idle, MAX_IDLE);
-            let is_over = is_idle(&mut queues);
-            let Some(queue) = queues.get_mut(peer) else {
-                return;
-            };
-            if is_over {
-                queue.idle_sender = None;
-                if queue.busy_since.is_none() {
-                    queues.remove(peer);
-                }
-                return;
-            }
-            if queue.idle_sender.is_some() {
-                // Another one waits. It was idle when nothing was left to do.
-                return;
+            // If another sender is the idle one, this closes the channel.
+            drop(wake);
+            match woken.recv_timeout(MAX_IDLE) {
+                Ok(()) => (),
+                Err(mpsc::RecvTimeoutError::Timeout) if !self.retire(peer, &woken) => (),
+                Err(_) => return,
             }
         }
+    }
+
+    /// Takes the idle sender from its queue. False if it has just been woken.
+    fn retire(&self, peer: &Location, woken: &mpsc::Receiver<()>) -> bool {
+        let mut queues = self.queues.lock();
+        if woken.try_recv().is_ok() {
+            return false;
+        }
+        match queues.get_mut(peer) {
+            Some(queue) if queue.busy_since.is_some() => queue.idle_sender = None,
+            _ => _ = queues.remove(peer),
+        }
+        true
     }
 }
 

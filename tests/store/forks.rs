@@ -1,12 +1,11 @@
 //! Do the clients of a process that forks go on in its children too, and lose no acknowledged write?
 
-use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, exit};
 
 use fork::{Fork, fork, waitpid};
 
-use crate::common::{NodeProcess, SOON, ended, eventually};
+use crate::common::{NodeProcess, ended};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::{Mutation, RingClient};
 use thrifty_p2p::location::Location;
@@ -64,21 +63,12 @@ fn work(clients: &(StoreClient, RingClient), worker: usize) {
     assert_eq!(ring.write_many(&writes).unwrap(), [false; 8]);
 }
 
-fn has_sender() -> bool {
-    let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
-    threads
-        .filter_map(|thread| fs::read(thread.path().join("comm")).ok())
-        .any(|name| name == b"sender\n")
-}
-
 fn run_workers(node: &Location) {
     let clients = (
         StoreClient::new(node.clone()),
         RingClient::connect(node).unwrap(),
     );
     work(&clients, 0);
-    // A fork beside an idle one is tried in the simulator, where it holds no lock.
-    eventually("the threads of the client end", SOON, || !has_sender());
     let start = |worker| match fork().unwrap() {
         Fork::Parent(id) => id,
         Fork::Child => {

@@ -20,7 +20,8 @@ fn at(port: u16) -> Location {
 }
 
 fn waiting(batcher: &Batcher<u32, u32>, port: u16) -> usize {
-    let queues = batcher.0.queues.lock();
+    let shared = batcher.shared();
+    let queues = shared.queues.lock();
     queues.get(&at(port)).map_or(0, |queue| queue.waiting.len())
 }
 
@@ -244,11 +245,27 @@ fn queues_and_senders_end_when_nothing_is_to_do() {
     for port in 2..=100 {
         batcher.call(vec![(at(port), 1)]);
     }
-    assert!(batcher.0.queues.lock().is_empty());
+    assert!(batcher.shared().queues.lock().is_empty());
     batcher.post(vec![(at(1), 1, Box::new(|_| ()))]);
     assert_eq!(started.recv().unwrap(), 1);
     go_on.send(()).unwrap();
-    while !batcher.0.queues.lock().is_empty() {
+    while !batcher.shared().queues.lock().is_empty() {
         thread::yield_now();
     }
+}
+
+#[test]
+fn a_child_does_not_wait_for_the_queues_that_its_parent_has_locked() {
+    let (batcher, ..) = gated(LONG);
+    let shared = batcher.shared();
+    let parent = Arc::new(Shared {
+        process: shared.process + 1,
+        call: shared.call.clone(),
+        queues: Mutex::default(),
+        ..**shared
+    });
+    batcher.0.store(parent.clone());
+    let _held = parent.queues.lock();
+    assert!(batcher.shared().queues.try_lock().is_some());
+    assert!(batcher.call(vec![(at(2), 1)])[0].is_some());
 }

@@ -1,6 +1,7 @@
-//! A channel whose receiver is read to its end.
+//! A channel.
 
 use std::sync::Arc;
+pub use std::sync::mpsc::RecvTimeoutError;
 use std::sync::mpsc::{self, SendError, TryRecvError};
 use std::time::Duration;
 
@@ -41,18 +42,31 @@ impl<T> Drop for Sender<T> {
     }
 }
 
+impl<T> Receiver<T> {
+    pub fn try_recv(&self) -> Result<T, TryRecvError> {
+        self.0.try_recv()
+    }
+
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
+        let Some(kernel) = KERNEL.get() else {
+            return self.0.recv_timeout(timeout);
+        };
+        let deadline = kernel.uptime().saturating_add(timeout);
+        let left = || deadline.saturating_sub(kernel.uptime());
+        loop {
+            match self.0.try_recv() {
+                Err(TryRecvError::Empty) if kernel.wait(Arc::as_ptr(&self.1).addr(), left()) => (),
+                Err(TryRecvError::Empty) => return Err(RecvTimeoutError::Timeout),
+                received => return received.or(Err(RecvTimeoutError::Disconnected)),
+            }
+        }
+    }
+}
+
 impl<T> Iterator for Receiver<T> {
     type Item = T;
 
     fn next(&mut self) -> Option<T> {
-        let Some(kernel) = KERNEL.get() else {
-            return self.0.recv().ok();
-        };
-        loop {
-            match self.0.try_recv() {
-                Err(TryRecvError::Empty) => kernel.wait(Arc::as_ptr(&self.1).addr(), Duration::MAX),
-                received => return received.ok(),
-            };
-        }
+        self.recv_timeout(Duration::MAX).ok()
     }
 }
