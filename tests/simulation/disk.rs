@@ -87,6 +87,17 @@ impl Engine for Disk {
         Ok(())
     }
 
+    fn has_newer(&self, change: &Change) -> io::Result<bool> {
+        let (contents, key) = (self.contents(), &change.key);
+        let last = contents
+            .unsynced
+            .iter()
+            .flatten()
+            .rfind(|it| it.key == *key);
+        let row = last.map_or(contents.synced.get(key), |last| last.row.as_ref());
+        Ok(row.is_some_and(|row| change.is_older_than(row)))
+    }
+
     fn room(&self) -> io::Result<Room> {
         let (free, reserve) = (32 << 20, 64 << 20);
         Ok(match self.contents().health {

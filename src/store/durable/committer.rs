@@ -3,9 +3,8 @@
 //! One thread takes all changes that wait, appends them as one batch, syncs once, and wakes those
 //! that wait for them. While it syncs, the next batch gathers.
 //!
-//! The disk is the shadow of the table: a change is left out if a newer entry of its key is in the
-//! table or is being written, because the change of that entry has been appended or will be. So the
-//! order in which threads append does not matter.
+//! The disk is the shadow of the table. Threads append in any order, so a change is left out if the disk
+//! has a newer row of its key. That is looked up only if a newer entry is in the table or is being written.
 //!
 //! A write or a sync that fails ends the node. It is never repeated: what the system has dropped
 //! after a failed sync would seem to be on disk. A disk that does not answer for long ends the node
@@ -290,7 +289,7 @@ impl Committer {
             let look_at = Instant::now() + LOOK_INTERVAL;
             let taken = self.take(sync_at.map_or(look_at, |at| at.min(look_at)));
             is_over = taken.is_closed && taken.changes.is_empty();
-            let changes = self.effective(taken.changes);
+            let changes = self.effective(taken.changes)?;
             let bytes = changes.iter().map(Change::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
             if !changes.is_empty() {
@@ -332,19 +331,20 @@ impl Committer {
         std::mem::replace(&mut queue, rest)
     }
 
-    /// The changes that have an effect: the last one of each key, unless the table has a newer entry.
-    fn effective(&self, mut changes: Vec<Change>) -> Vec<Change> {
-        changes.retain(|change| {
-            let newest = (self.newest)(change.table_key());
-            match change.row {
-                Some(_) => newest <= change.version,
-                None => newest == 0,
-            }
-        });
+    /// The changes that have an effect: the last one of each key, unless the disk has a newer row.
+    fn effective(&self, mut changes: Vec<Change>) -> io::Result<Vec<Change>> {
+        let newest = |change: &Change| (self.newest)(change.table_key());
+        changes.retain(|change| change.row.is_some() || newest(change) == 0);
         changes.sort_by(|one, other| (&one.key, one.version).cmp(&(&other.key, other.version)));
         changes.reverse();
         changes.dedup_by(|one, last| one.key == last.key);
-        changes
+        let mut effective = Vec::with_capacity(changes.len());
+        for change in changes {
+            if newest(&change) <= change.version || !self.engine.has_newer(&change)? {
+                effective.push(change);
+            }
+        }
+        Ok(effective)
     }
 
     /// Waits until a batch of so many bytes fits, or those that wait for it give the disk up.

@@ -114,6 +114,12 @@ impl Database {
         Ok(())
     }
 
+    /// The row of that key. May read a block of each table.
+    pub fn row(&self, key: &[u8]) -> Result<Option<fjall::UserValue>> {
+        let _no_table_is_removed = self.requests.lock();
+        self.rows.get(key)
+    }
+
     /// Fails if it is poisoned.
     pub fn check(&self) -> Result<()> {
         self.database.persist(PersistMode::Buffer)

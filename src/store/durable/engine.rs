@@ -63,6 +63,15 @@ pub trait Engine: Send + Sync {
     /// What failed. The engine must not be used any more.
     fn sync(&self) -> io::Result<()>;
 
+    /// Was a row of that key appended whose version is larger? Rarely asked. An engine that cannot look a
+    /// row up says yes: the newer one has then been appended, or is about to be.
+    ///
+    /// # Errors
+    /// A file is damaged or cannot be read.
+    fn has_newer(&self, _change: &Change) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// Passes all rows on, in no order.
     ///
     /// # Errors
@@ -214,6 +223,11 @@ impl Engine for Fjall {
             mark.advance(sequence);
         }
         Ok(())
+    }
+
+    fn has_newer(&self, change: &Change) -> io::Result<bool> {
+        let row = self.attempt("read", |state| state.database()?.row(&change.key))?;
+        Ok(row.is_some_and(|row| change.is_older_than(&row)))
     }
 
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {

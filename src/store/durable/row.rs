@@ -85,6 +85,11 @@ impl Change {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
     }
 
+    /// Has this row of its key a larger version?
+    pub fn is_older_than(&self, row: &[u8]) -> bool {
+        decode(&self.key, row).is_some_and(|stored| stored.entry.version > self.version)
+    }
+
     /// About the bytes that it takes in memory.
     pub fn size(&self) -> usize {
         self.key.len() + self.row.as_ref().map_or(0, Vec::len)

@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
 use super::*;
-use crate::store::durable::engine::OnStored;
+use crate::store::durable::engine::{Fjall, MEMTABLE, OnStored};
 use crate::store::versions::Entry;
 
 /// Keeps rows in memory. A sync waits for the gate, and may fail.
@@ -162,6 +162,21 @@ fn an_older_change_does_not_replace_a_newer_one() {
         assert!(disk.wait(disk.append(changes)));
         assert_eq!(engine.rows.lock().values().collect::<Vec<_>>(), [&6]);
     }
+}
+
+#[test]
+fn a_change_is_written_until_the_database_has_the_newer_entry_of_the_table() {
+    let (folder, sync) = (tempfile::tempdir().unwrap(), SyncMode::Always);
+    let engine = Arc::new(Fjall::open(&folder.path().join("rows"), sync, MEMTABLE).unwrap());
+    let newest = Box::new(|_: Key<'_>| 5);
+    let disk = Disk::start(engine.clone(), folder.path(), sync, PATIENCE, newest).unwrap();
+    for (appended, expected) in [(2, 2), (3, 3), (5, 5), (4, 5)] {
+        assert!(disk.wait(disk.append([change("key", appended)])));
+        let found = Mutex::new(0);
+        engine.load(&|it| *found.lock() = it.entry.version).unwrap();
+        assert_eq!(found.into_inner(), expected);
+    }
+    disk.close();
 }
 
 #[test]
