@@ -90,7 +90,9 @@ impl Restart {
             let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
             self.view.rebalance().agree_on(replicas, stops_on_split);
         }
-        let promises = PromiseFile::open(directory.path())?;
+        let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
+        // Before a sync the engine looks at its room, and gives its ballast back.
+        promises.on_full_disk(move || _ = storage.disk().sync());
         self.consensus.use_file(promises, is_forced);
         if is_forced {
             warn!(

@@ -24,6 +24,8 @@ pub struct PromiseFile {
     directory: PathBuf,
     /// What it holds, and for which network.
     saved: Option<(Promises, String)>,
+    /// Called when the disk has no room for it. May block.
+    make_room: Box<dyn Fn() + Send + Sync>,
 }
 
 impl PromiseFile {
@@ -42,7 +44,13 @@ impl PromiseFile {
         Ok(PromiseFile {
             directory: directory.to_owned(),
             saved,
+            make_room: Box::new(|| ()),
         })
+    }
+
+    /// If the disk is full, it calls this and tries once more.
+    pub(crate) fn on_full_disk(&mut self, make_room: impl Fn() + Send + Sync + 'static) {
+        self.make_room = Box::new(make_room);
     }
 
     /// What was promised in that network.
@@ -70,9 +78,18 @@ impl PromiseFile {
             .map_err(io::Error::other)?;
         bytes.extend(Md5::digest(&bytes));
         let new = self.directory.join(NEW_NAME);
-        let mut file = File::create(&new)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
+        let create = || {
+            let mut file = File::create(&new)?;
+            file.write_all(&bytes)?;
+            file.sync_all()
+        };
+        match create() {
+            Err(e) if e.kind() == io::ErrorKind::StorageFull => {
+                (self.make_room)();
+                create()?;
+            }
+            created => created?,
+        }
         fs::rename(&new, self.directory.join(NAME))?;
         File::open(&self.directory)?.sync_all()
     }
@@ -93,4 +110,22 @@ fn decode(bytes: &[u8]) -> Result<(Promises, String), String> {
     }
     let read = wire::Promises::read_from_in_protocol(&mut TBinaryInputProtocol::new(body, true));
     from_promises(read.map_err(|_| damaged())?).map_err(|_| damaged())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn promises_are_saved_if_room_can_be_made_on_a_full_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let new = directory.path().join(NEW_NAME);
+        std::os::unix::fs::symlink("/dev/full", &new).unwrap();
+        let mut file = PromiseFile::open(directory.path()).unwrap();
+        assert!(file.save(Promises::default(), "network").is_err());
+        file.on_full_disk(move || fs::remove_file(&new).unwrap());
+        file.save(Promises::default(), "network").unwrap();
+        let read = PromiseFile::open(directory.path()).unwrap();
+        assert!(read.promises("network").is_some());
+    }
 }
