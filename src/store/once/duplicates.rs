@@ -79,7 +79,8 @@ impl Outcomes {
     ) -> HashMap<WriteId, WriteReply> {
         let asked = writes.filter(|(key, request)| {
             self.is_doubtful(*key, request)
-                && self.recent.ask_others(request.id, self.started_ms(request))
+                && (self.recent.ask_others(request.id, self.started_ms(request))
+                    || !self.knows_writes(*key))
         });
         self.recall_from_peers(asked.map(|(_, request)| request).collect())
     }
@@ -95,7 +96,12 @@ impl Outcomes {
             // An earlier attempt may have had effect.
             return Some(WriteReply::Unfinished);
         }
+        let is_disputed = || elsewhere.get(&request.id).is_some_and(|it| rank(it) > 0);
         match self.recall(request) {
+            // It may come from an owner that has missed the undo, which follows with the key.
+            Recall::Known(outcome) if !outcome.is_undone && is_disputed() => {
+                Some(WriteReply::Unfinished)
+            }
             Recall::Known(outcome) => {
                 // Until its coordinator has finished it, the write may still get a larger version.
                 let is_finished = self.lookup.wait_for_write(key, outcome.version);

@@ -122,11 +122,18 @@ impl RecentWrites {
         self.shard(id).record(id, known, now_ms, now_ms);
     }
 
-    /// Takes over what another node knows of a write, unless this one knows more.
+    /// Takes over what another node knows of a write, unless this one knows more. An owner that was down may
+    /// have missed the undo of a write, so the undo counts.
     pub fn learn(&self, write: &RecentWrite, now_ms: u64) {
         let mut shard = self.shard(write.id);
         let known = shard.known.get(&write.id).map(|record| record.recall);
-        if matches!(known, None | Some(Recall::AskedFor)) {
+        let is_news = match known {
+            Some(Recall::Known(own)) => {
+                write.outcome.is_undone && write.outcome.version > own.version
+            }
+            known => matches!(known, None | Some(Recall::AskedFor)),
+        };
+        if is_news {
             let at = now_ms.saturating_sub(write.age_ms);
             let learned = (Recall::Known(write.outcome), write.point);
             shard.record(write.id, learned, at, now_ms);
