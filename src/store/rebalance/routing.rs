@@ -59,6 +59,8 @@ pub struct Routing {
     pub(super) present: BTreeSet<NodeId>,
     /// Those of them whose writes all started with the current placement.
     pub(super) drained: BTreeSet<NodeId>,
+    /// One of the rest may still write as the primary in a placement that is not on this list.
+    pub(super) has_unknown_writer: bool,
     /// Members that are missing to restore the network from its disks.
     pub(super) missing: Vec<NodeId>,
     /// Writes that start now belong to this epoch. Each placement starts another one.
@@ -87,6 +89,7 @@ impl Routing {
             isolations: 0,
             present: BTreeSet::new(),
             drained: BTreeSet::new(),
+            has_unknown_writer: false,
             missing: Vec::new(),
             epoch: Arc::default(),
         }
@@ -269,7 +272,7 @@ impl Routing {
         let (_, before) = self.placements.split_last().expect("never empty");
         let mut primaries = before.iter().filter_map(|known| known.primary(key));
         let may_write = |node: &NodeId| !self.is_gone(node) && !self.drained.contains(node);
-        primaries.any(|node| *node != self.me && may_write(node))
+        primaries.any(|node| *node != self.me && (may_write(node) || self.has_unknown_writer))
     }
 
     /// Starts a write of `key` at this node. None unless this node serves and is the key's

@@ -154,6 +154,8 @@ impl Rebalance {
         let present = self.routing.present.iter();
         let drained = present.filter(|node| self.has_reached(node, Phase::Drained));
         self.routing.drained = drained.cloned().collect();
+        let mut undrained = self.present.difference(&self.drained);
+        self.routing.has_unknown_writer = undrained.any(|node| self.has_other_list(node));
         self.routing.missing = self.missing();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
@@ -191,7 +193,9 @@ impl Rebalance {
         let all_switched = self.all_peers_have_switched();
         // Without the confirmations that the old placement requires, it must not be forgotten.
         if self.phase == Phase::Switched && all_switched && self.has_quorum {
-            self.routing.replace_list(vec![self.current().clone()]);
+            let current = self.current().clone();
+            self.routing.replace_list(vec![current.clone()]);
+            self.routing.synced.insert(current.id());
             self.offers_all = false;
             self.routing.phase = Phase::Settled;
         }
@@ -211,6 +215,16 @@ impl Rebalance {
             }
             _ => false,
         }
+    }
+
+    /// Has that peer had a placement that this node has not had? Those before a shared one are over.
+    fn has_other_list(&self, node: &NodeId) -> bool {
+        self.statuses.get(node).is_some_and(|status| {
+            let known = status.placement_ids.iter().map(|id| self.knows(*id));
+            known
+                .skip_while(|is_known| !is_known)
+                .any(|is_known| !is_known)
+        })
     }
 
     fn is_drained(&mut self) -> bool {

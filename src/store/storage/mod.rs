@@ -82,6 +82,15 @@ impl Storage {
         self.disk().append(change.filter(|_| is_kept))
     }
 
+    /// The entry that was `read`, or a newer finished one of the table: after a split, reads find that only
+    /// when it has moved.
+    pub fn or_newer(&self, key: Key<'_>, read: Option<Entry>) -> Option<Entry> {
+        let version = read.as_ref().map_or(0, |entry| entry.version);
+        let own = self.table.look_up(key);
+        let newer = own.filter(|own| own.is_finished && own.entry.version > version);
+        newer.map(|own| own.entry).or(read)
+    }
+
     /// Checks that a copy fits the limits. That of a deletion has room if its primary has.
     ///
     /// # Errors

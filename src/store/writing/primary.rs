@@ -219,7 +219,7 @@ impl Primary {
         for (begun, held) in begun.into_iter().zip(held) {
             match held {
                 Some(held) => {
-                    latest.push(held);
+                    latest.push(self.storage.or_newer(begun.0.key, held));
                     readable.push(begun);
                 }
                 None => self.view.return_ticket(begun.1),
