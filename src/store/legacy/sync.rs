@@ -110,8 +110,7 @@ impl LegacyNodes {
                 .table
                 .version(Key::new(&key))
                 .unwrap_or_default();
-            let is_needed = !put.value.is_empty() && put.seen.is_none();
-            if is_needed && written_at(newest) <= put.at {
+            if put.seen.is_none() && written_at(newest) <= put.at {
                 let version = self.view.routing().sequence().next_version(put.at, newest);
                 let value = Some(put.value.clone().into());
                 self.storage.keep(Key::new(&key), Entry { version, value });

@@ -69,7 +69,8 @@ impl OnewayPuts {
             true => self.execute_put(&key, &put, false),
             false => self.writer.write(&key, Some(&put.value), None).map(drop),
         };
-        if !must_wait && execute().is_ok() {
+        // An empty value may be one that a legacy node has made up, so none waits.
+        if (!must_wait && execute().is_ok()) || put.value.is_empty() {
             return;
         }
         let lost = format!("the put of {} was lost", Key::new(&key));
