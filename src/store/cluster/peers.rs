@@ -13,6 +13,7 @@ use crate::store::placement::NodeId;
 use crate::store::types::{
     Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, split_client,
 };
+use crate::store::wire::refused;
 use crate::sys::{Instant, Mutex};
 
 /// A leaving node that has not replied for so long has ended or hangs, and serves no more.
@@ -61,6 +62,11 @@ impl Peers {
         peer: &NodeId,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
+        // Checked with the connection in hand: from then on `cancel_pulls` finds it.
+        let body = |client: &mut Client| match self.view.is_stopped() {
+            true => Err(refused("this node has stopped")),
+            false => body(client),
+        };
         self.on_result(peer, self.pages.call(&peer.location, body))
     }
 

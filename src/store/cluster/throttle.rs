@@ -28,7 +28,7 @@ pub(crate) fn yield_to_clients(before: Duration) {
 #[derive(Default)]
 pub(crate) struct Throttle {
     calls: AtomicU64,
-    /// Held briefly. Not taken by requests.
+    /// Held briefly, also to read `calls`. Not taken by requests.
     last: Mutex<Option<Window>>,
 }
 
@@ -47,8 +47,8 @@ impl Throttle {
 
     /// Was the node busy in the last window?
     pub fn is_busy(&self, now: Instant) -> bool {
-        let calls = self.calls.load(Relaxed);
         let mut last = self.last.lock();
+        let calls = self.calls.load(Relaxed);
         let last = last.get_or_insert(Window {
             end: now,
             calls,
@@ -60,7 +60,7 @@ impl Throttle {
             *last = Window {
                 end: now,
                 calls,
-                is_busy: calls.saturating_sub(last.calls) as f64 > limit,
+                is_busy: (calls - last.calls) as f64 > limit,
             };
         }
         last.is_busy
