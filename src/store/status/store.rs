@@ -17,10 +17,13 @@ use crate::rpc::dialer::Dialer;
 use crate::store::placement::{zone_of, zones};
 use crate::store::table::COUNTED;
 use crate::store::types::unix_millis;
-use crate::sys::thread;
+use crate::sys::{Instant, thread};
 
 /// The pause before nodes are asked again, to measure how fast a rebalance is.
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// Longer than a node suspects a member before that is down.
+const SUSPICION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the nodes of a store hold.
 #[derive(Debug, Clone)]
@@ -90,13 +93,22 @@ impl StoreStatus {
     ///
     /// # Errors
     /// The peer cannot be called; or one of the nodes: it would tell the others of the member again.
+    /// So would a node that has it on its ring: that one is waited for, for twenty seconds.
     pub fn declare_gone(dialer: &Dialer, peer: &Location, gone: &Location) -> Result<usize, Error> {
         let nodes: Vec<Location> = ring(dialer, peer)?.nodes().cloned().collect();
-        let declare = |node: &Location| {
+        let deadline = Instant::now() + SUSPICION_TIMEOUT;
+        let declare = |node: &Location| loop {
+            let is_behind = !nodes.contains(gone) && ring(dialer, node)?.contains(gone);
             match call(dialer, node, |node| node.declare_gone(gone.into())) {
                 // One of the original keeps no record of it.
-                Err(e) if e.is_unknown_method() => Ok(false),
-                declared => declared,
+                Err(e) if e.is_unknown_method() => return Ok(false),
+                Ok(false) if is_behind && Instant::now() < deadline => thread::sleep(PAUSE),
+                Ok(false) if is_behind => {
+                    return Err(Error::Usage(format!(
+                        "{gone} is not out of reach of {node}"
+                    )));
+                }
+                declared => return declared,
             }
         };
         let declared = parallel_map(&nodes, PARALLEL, declare);
