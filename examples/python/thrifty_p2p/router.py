@@ -95,6 +95,7 @@ class Router:
         fewer results than it has keys."""
         deadline, reason = now() + self._timeout, "no node has finished the call"
         results: dict[int, T] = {}
+        patience = min(ATTEMPT_TIMEOUT, self._timeout / 2)  # a node that hangs leaves time for another
         while now() < deadline:
             left = [index for index in range(len(keys)) if index not in results]
             for name, indexes in self._by_node(keys, left, reads, deadline).items():
@@ -102,7 +103,7 @@ class Router:
                     break
                 call = partial(at_serving_node, partial(attempt, indexes))
                 try:
-                    replies = self._peers.call(name, call, min(ATTEMPT_TIMEOUT, deadline - now()))
+                    replies = self._peers.call(name, call, min(patience, deadline - now()))
                 except CallFailed as e:
                     replies, reason, self._stale_at = [], str(e), 0.0
                 for index, reply in zip(indexes, replies):
