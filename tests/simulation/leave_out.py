@@ -19,7 +19,7 @@ from typing import TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
-FOLDERS = ["src/store", "src/client", "src/node"]
+FOLDERS = ["src/store", "src/client", "src/node", "src/rpc"]
 
 SWITCH = """
 fn is_left_out(step: &str) -> bool {

@@ -47,7 +47,7 @@ impl<T> Mutex<T> {
 /// Does nothing outside a simulation.
 fn wait_until_free<T>(mutex: &parking_lot::Mutex<T>, timeout: Duration) {
     if let Some(kernel) = KERNEL.get() {
-        kernel.preempt();
+        kernel.preempt(std::any::type_name::<T>());
         if mutex.is_locked() {
             kernel.wait_for_lock(&|| mutex.is_locked(), timeout);
         }

@@ -116,7 +116,8 @@ impl Kernel for SystemCalls {
         block(state(), Wait::Time, time);
     }
 
-    fn preempt(&self) {
+    fn preempt(&self, guarded: &str) {
+        super::trap::pass(guarded);
         if LOCKS_LEFT.fetch_sub(1, Relaxed) > 0 {
             return;
         }

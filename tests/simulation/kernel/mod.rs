@@ -5,6 +5,7 @@ mod calls;
 mod network;
 mod scheduler;
 mod state;
+mod trap;
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,6 +20,7 @@ pub use network::{Link, address_of};
 pub use scheduler::{Host, ProcessId, now};
 use scheduler::{Scheduler, Wait};
 use state::{STATE, State, Watcher, block, end, me, state, with_network};
+pub use trap::Trap;
 
 /// Makes this process a simulated one, for good. The caller goes on as the only thread of host 0.
 pub fn boot(seed: u64) {

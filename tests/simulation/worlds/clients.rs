@@ -10,7 +10,7 @@ use thrifty_p2p::status::store::StoreStatus;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Rejects};
-use crate::kernel::{self, Host, ms, sleep};
+use crate::kernel::{self, Host, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, Scene};
 
@@ -104,5 +104,28 @@ fn gossip_does_not_bring_back_a_member_that_is_being_declared_gone() {
         for host in 1..=2 {
             assert_eq!(stats(host).unwrap().silent.unwrap_or_default(), []);
         }
+    });
+}
+
+#[test]
+fn a_member_is_declared_gone_also_at_a_node_that_still_suspects_it() {
+    simulate(1, || {
+        let cluster = Cluster::of(3, "");
+        // Its timers do not run.
+        let driver = kernel::Trap::set(2, "driver", "");
+        cluster.kill(3);
+        assert!(eventually(ms(9_000), || stats(1)
+            .unwrap()
+            .silent
+            .unwrap()
+            .len()
+            == 1));
+        kernel::start(CLIENT, || {
+            sleep(ms(500));
+            drop(driver);
+        });
+        cluster.declare_gone(3);
+        sleep(ms(5_000));
+        assert_eq!(stats(2).unwrap().silent.unwrap(), []);
     });
 }

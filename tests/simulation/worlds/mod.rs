@@ -14,6 +14,7 @@ mod full_disks;
 mod limits;
 mod moves;
 mod original;
+mod races;
 mod random;
 mod replays;
 mod retries;

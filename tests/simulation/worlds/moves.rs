@@ -295,3 +295,18 @@ fn a_key_is_read_when_a_node_joins_while_only_some_members_have_switched() {
         scene.finish();
     });
 }
+
+#[test]
+fn a_key_that_has_returned_with_a_disk_is_deleted_before_it_has_moved() {
+    simulate(1, || {
+        let (mut scene, [owner, other]) = Scene::of("--data --replicas 1");
+        sleep(ms(3_000));
+        scene.kill(owner);
+        scene.settle();
+        scene.spoil(&[owner], &[other], NO_PULLS);
+        scene.start(owner);
+        sleep(ms(3_000));
+        scene.delete(owner);
+        scene.finish();
+    });
+}

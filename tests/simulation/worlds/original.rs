@@ -205,3 +205,21 @@ fn our_last_node_hands_all_over_to_an_original_that_is_slow_and_loses_connection
         );
     });
 }
+
+#[test]
+fn an_empty_put_that_must_wait_replaces_no_value_in_the_last_handover() {
+    simulate(1, || {
+        let (scene, [_, ours]) = Scene::before_join("");
+        let (original, _) = join_original(&scene);
+        let handover = kernel::Trap::set(ours, "main", "doubts::Doubts");
+        scene.interrupt(ours);
+        handover.catch();
+        for value in ["value", ""] {
+            call(ours, |node| node.put(b"late".into(), value.into())).unwrap();
+            sleep(ms(11_000));
+        }
+        drop(handover);
+        assert_eq!(scene.wait_for_end(ours), 0);
+        assert_eq!(original.value_of("late"), Some(b"value".into()));
+    });
+}

@@ -10,7 +10,7 @@ use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Host, eventually, ms, now, sleep};
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, NO_COPIES, Scene, next_call};
+use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
 
 /// Makes one attempt of writes, in one batch.
 fn are_acknowledged(host: Host, writes: &[Write]) -> bool {
@@ -94,5 +94,62 @@ fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
         scene.set_disk(full, Health::Good);
         sleep(ms(2_000));
         scene.finish();
+    });
+}
+
+/// Makes an attempt that `full` refuses when the other owners have its copy. Returns just before that.
+fn begin_refused(scene: &Scene, primary: Host, full: Host) -> [Write; 1] {
+    scene.set_disk(full, Health::Full);
+    sleep(ms(2_000));
+    scene.spoil(&[primary], &[full], DelaysCalls("replicate", ms(400)));
+    let writes = [write(1, &scene.key, Some(b"99"), None)];
+    let sent = writes.clone();
+    kernel::start(CLIENT, move || _ = are_acknowledged(primary, &sent));
+    sleep(ms(200));
+    scene.heal();
+    writes
+}
+
+#[test]
+fn a_joiner_believes_the_peers_that_know_of_an_undo() {
+    simulate(1, || {
+        let (mut scene, [joins, primary, full, hangs]) = Scene::before_join("--data");
+        let writes = begin_refused(&scene, primary, full);
+        scene.spoil(&[primary], &[hangs], NO_COPIES);
+        scene.stop(hangs);
+        sleep(ms(4_500));
+        scene.set_disk(full, Health::Good);
+        scene.heal();
+        scene.spoil(
+            &[joins, hangs],
+            &[primary, full],
+            DelaysCalls("pull", ms(2_000)),
+        );
+        scene.resume(hangs);
+        sleep(ms(1_000));
+        assert!(scene.put(primary));
+        scene.start(joins);
+        sleep(ms(1_000));
+        assert!(!are_acknowledged(joins, &writes));
+    });
+}
+
+#[test]
+fn an_undo_is_remembered_by_an_owner_that_has_a_later_write() {
+    simulate(1, || {
+        let (scene, [dies, next, last]) = Scene::of("--data");
+        let writes = begin_refused(&scene, dies, next);
+        scene.spoil(&[dies], &[next], NO_COPIES);
+        sleep(ms(300));
+        scene.set_disk(next, Health::Good);
+        sleep(ms(500));
+        scene.spoil(&[next], &[last], NO_PULLS);
+        scene.spoil(&[last], &[next], DelaysCalls("replicate", ms(900)));
+        scene.kill(dies);
+        while next_call("replicate").0 != last {}
+        assert!(scene.put(next));
+        sleep(ms(2_000));
+        scene.kill(last);
+        assert!(!are_acknowledged(next, &writes));
     });
 }

@@ -1,0 +1,149 @@
+//! A thread is preempted at the worst lock.
+
+use thrifty_p2p::diststore::{Phase, TStoreSyncClient};
+
+use crate::attempts::write;
+use crate::cluster::{call, stats};
+use crate::judge::Judge;
+use crate::kernel::Link::{DelaysCalls, Rejects};
+use crate::kernel::{self, Trap, eventually, ms, sleep};
+use crate::run::simulate;
+use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
+
+/// What the locks guard that tell which version of a key is being written.
+const PENDING: &str = "HashMap<alloc::vec::Vec<u8>, i64>";
+
+#[test]
+fn a_copy_that_comes_to_disk_late_does_not_replace_a_write_that_ends_meanwhile() {
+    simulate(1, || {
+        let (mut scene, [dies, next, last]) = Scene::of("--data");
+        let receiver = Trap::set(next, "connection", "committer::Queue");
+        scene.begin(&[dies], |_, at, key| at.put(key.as_bytes(), b"99"));
+        receiver.catch();
+        scene.kill(dies);
+        scene.settle();
+        scene.spoil(&[next], &[last], DelaysCalls("replicate", ms(500)));
+        scene.begin(&[next], Judge::put);
+        sleep(ms(200));
+        let committer = Trap::set(next, "committer", PENDING);
+        drop(receiver);
+        committer.catch();
+        sleep(ms(500));
+        drop(committer);
+        sleep(ms(100));
+        scene.kill(last);
+        scene.cut_power(next);
+        scene.start_with(next, "--bootstrap --force-bootstrap");
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_that_moves_comes_to_disk_although_a_write_of_it_has_begun() {
+    simulate(1, || {
+        let (mut scene, [joins, _]) = Scene::before_join("--data --replicas 1");
+        let committer = Trap::set(joins, "committer", PENDING);
+        scene.start(joins);
+        committer.catch();
+        let primary = Trap::set(joins, "connection", "room::Budget");
+        kernel::start(CLIENT, {
+            let key = scene.key.clone();
+            move || {
+                _ = call(joins, |node| {
+                    node.write_many(vec![write(1, &key, None, None)])
+                })
+            }
+        });
+        primary.catch();
+        drop(committer);
+        sleep(ms(3_000));
+        scene.black_out();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_tombstone_of_a_long_split_stays_until_the_store_knows_who_has_returned() {
+    simulate(1, || {
+        let (scene, [deletes, away]) = Scene::of("");
+        scene.split(&[away], Rejects);
+        sleep(ms(8_000));
+        scene.stop(away);
+        scene.delete(deletes);
+        // An hour of sweeps that costs few steps.
+        for _ in 0..62 {
+            scene.suspend(deletes, ms(60_000));
+            sleep(ms(2_100));
+        }
+        let traps =
+            ["events", "status", "connection"].map(|it| Trap::set(deletes, it, "::Rebalance"));
+        scene.heal();
+        scene.resume(away);
+        sleep(ms(63_000));
+        assert!(traps[0].has_caught());
+        drop(traps);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
+    simulate(2, || {
+        let (mut scene, [joins, dies, before, slow]) = Scene::before_join("");
+        scene.delete(dies);
+        scene.write_neighbor(dies);
+        // It learns of the death and the join at once, and gives its list of placements to the joiner.
+        let trap = Trap::set(slow, "", "::Rebalance");
+        scene.kill(dies);
+        scene.begin(&[before], Judge::delete);
+        while next_call("replicate").0 != before {}
+        let rounds = Trap::set(before, "stalled writes", PENDING);
+        rounds.catch();
+        scene.spoil(
+            &[joins, before],
+            &[joins, before],
+            DelaysCalls("rebalance_status", ms(400)),
+        );
+        scene.start(joins);
+        sleep(ms(200));
+        drop(trap);
+        scene.begin(&[joins], Judge::put);
+        sleep(ms(2_000));
+        drop(rounds);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_is_read_when_a_joiner_dies_while_only_some_members_have_switched() {
+    simulate(1, || {
+        let (mut scene, [joins, early, late]) = Scene::before_join("--data");
+        scene.spoil(&[joins], &[early], DelaysCalls("pull_writes", ms(500)));
+        scene.start(joins);
+        sleep(ms(300));
+        // It does not save the new placement.
+        let mover = Trap::set(late, "mover", "::Rebalance");
+        assert!(eventually(ms(5_000), || stats(early).unwrap().phase
+            == Some(Phase::SWITCHED)));
+        scene.spoil(&[early], &[late], NO_PULLS);
+        scene.kill(joins);
+        sleep(ms(3_000));
+        assert!(scene.read(late).is_some() && mover.has_caught());
+    });
+}
+
+#[test]
+fn a_node_that_leaves_does_not_wait_for_a_page_that_it_was_about_to_ask_for() {
+    simulate(1, || {
+        let (mut scene, [joins, old]) = Scene::before_join("");
+        scene.spoil(&[joins], &[old], NO_PULLS);
+        let mover = Trap::set(joins, "mover", "pool::Connections");
+        scene.start(joins);
+        mover.catch();
+        scene.interrupt(joins);
+        sleep(ms(3_000));
+        drop(mover);
+        sleep(ms(2_000));
+        assert_eq!(scene.end(joins), Some(0));
+    });
+}
