@@ -24,6 +24,7 @@ impl Node {
         let is_change = Event::is_ring_change;
         let mut state = self.shared.state.lock();
         state.has_started = true;
+        state.membership.begin(self.shared.now());
         state.new_events.retain(is_change);
         drop(state);
         let (driver, events) = (self.clone(), self.clone());
@@ -58,7 +59,6 @@ impl Node {
     fn drive(&self) {
         let shared = &self.shared;
         let mut state = shared.state.lock();
-        state.membership.begin(shared.now());
         while !state.stopped {
             let now = shared.now();
             let actions = state.membership.tick(now);
