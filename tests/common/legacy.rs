@@ -2,7 +2,7 @@
 //! what it does.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Instant;
@@ -26,33 +26,16 @@ pub struct LegacyNode {
 impl LegacyNode {
     /// Starts a locator that joins the network of `peer` or, without a peer, starts a new one.
     pub fn start(peer: Option<&Location>) -> LegacyNode {
-        LegacyNode::start_as(LOCATOR, peer, free_port())
+        LegacyNode::start_as(LOCATOR, peer)
     }
 
     /// Starts a store that joins the network of `peer` or, without a peer, starts a new one.
     pub fn start_store(peer: Option<&Location>) -> LegacyNode {
-        LegacyNode::start_as(STORE, peer, free_port())
+        LegacyNode::start_as(STORE, peer)
     }
 
-    /// Kills it, and starts another one at its location.
-    pub fn restart(self, peer: Option<&Location>) -> LegacyNode {
-        let (service_chain, port) = (self.handler.service_chain, self.location.port());
-        drop(self);
-        LegacyNode::start_as(service_chain, peer, port)
-    }
-
-    fn start_as(
-        service_chain: &'static [&'static str],
-        peer: Option<&Location>,
-        port: u16,
-    ) -> LegacyNode {
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let mut listener = None;
-        eventually("the port is free", SOON, || {
-            listener = TcpListener::bind(address).ok();
-            listener.is_some()
-        });
-        let listener = listener.unwrap();
+    fn start_as(service_chain: &'static [&'static str], peer: Option<&Location>) -> LegacyNode {
+        let listener = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         let location = Location::from(listener.local_addr().unwrap());
         let handler = Handler::new(service_chain, location.clone(), peer);
         let server = handler.clone();
@@ -63,18 +46,8 @@ impl LegacyNode {
     /// Stops as the original does at SIGINT: it answers nobody any more, but its port is open
     /// until it has put its keys to others.
     pub fn leave(self) {
-        self.hang();
-        self.handler.clean_up();
-    }
-
-    /// Stops it as SIGSTOP does: the system still accepts connections for it.
-    pub fn hang(&self) {
         self.handler.state.is_hung.store(true, Relaxed);
-    }
-
-    /// Lets it continue, as SIGCONT does.
-    pub fn resume(&self) {
-        self.handler.state.is_hung.store(false, Relaxed);
+        self.handler.clean_up();
     }
 
     /// Leaves one member out of its replies from now on, if one is given.

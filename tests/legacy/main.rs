@@ -8,7 +8,6 @@ mod long;
 mod common;
 
 mod hash_ring;
-mod matrix;
 mod networks;
 mod stores;
 mod wire;

@@ -10,6 +10,5 @@ mod common;
 mod consensus;
 mod firewalls;
 mod hosts;
-mod partition;
 mod splits;
 mod store;

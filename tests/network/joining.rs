@@ -2,8 +2,6 @@
 
 use std::net::TcpListener;
 use std::process::Output;
-use std::thread;
-use std::time::Duration;
 
 use crate::common::hosts::{Hosts, address};
 use crate::common::{NodeProcess, SOON, ended, eventually, run};
@@ -59,51 +57,6 @@ fn a_network_keeps_its_id_when_its_founder_is_gone_and_another_one_has_another_i
     assert!(table.contains(&format!("\nnetwork {id}\n")), "{table}");
     let other = NodeProcess::start_bootstrap("storeserver");
     assert_ne!(network_and_members(other.at()).0, id);
-}
-
-#[test]
-fn two_networks_stay_apart_when_a_port_is_taken_by_a_node_of_the_other_one() {
-    let one = NodeProcess::start_bootstrap("storeserver");
-    let mut moved = NodeProcess::start("storeserver", &["-h", one.at()]);
-    let port = moved.location.port().to_string();
-    wait_for_members(&one, vec![one.at(), moved.at()]);
-    moved.kill();
-    let other = NodeProcess::start_exactly("storeserver", &["--bootstrap", "-p", &port]);
-    let third = NodeProcess::start("storeserver", &["-h", other.at()]);
-    // The first node calls the location that it has lost every two seconds.
-    one.wait_for("is of another network: diststore.Store/");
-    wait_for_members(&one, vec![one.at()]);
-    wait_for_members(&third, vec![other.at(), third.at()]);
-    assert!(
-        run("storeput", &["-h", one.at(), "k", "one"])
-            .status
-            .success()
-    );
-    assert!(
-        run("storeput", &["-h", third.at(), "k", "other"])
-            .status
-            .success()
-    );
-    assert_eq!(text(&run("storeget", &["-h", one.at(), "k"])), "one\n");
-    assert_eq!(text(&run("storeget", &["-h", other.at(), "k"])), "other\n");
-}
-
-#[test]
-fn the_line_that_started_the_first_node_returns_to_its_network_after_a_crash() {
-    let port = free_port();
-    let start = || NodeProcess::start_exactly("storeserver", &["-p", &port, "-h", &at(&port)]);
-    let mut first = start();
-    let second = NodeProcess::start("storeserver", &["-h", first.at()]);
-    assert!(
-        run("storeput", &["-h", second.at(), "k", "v"])
-            .status
-            .success()
-    );
-    first.kill();
-    wait_for_members(&second, vec![second.at()]);
-    let first = start();
-    wait_for_members(&first, vec![first.at(), second.at()]);
-    assert_eq!(text(&run("storeget", &["-h", first.at(), "k"])), "v\n");
 }
 
 #[test]
@@ -184,90 +137,6 @@ fn the_first_of_several_peers_that_answers_is_joined_and_called() {
     assert_eq!(code, Some(3), "{stderr}");
 }
 
-/// Starts nodes at these ports at the same instant, each with its own peers, and waits until all are
-/// one network.
-fn start_at_once(nodes: &[(&String, String)]) {
-    let spawn = |(port, peers): &(&String, String)| {
-        NodeProcess::spawn("storeserver", &["-p", port, "-h", peers])
-    };
-    let mut started: Vec<NodeProcess> = nodes.iter().map(spawn).collect();
-    started
-        .iter_mut()
-        .for_each(NodeProcess::wait_until_it_serves);
-    let founders = started
-        .iter()
-        .filter(|node| node.says("Initiating the network"));
-    assert_eq!(founders.count(), 1);
-    let all: Vec<&str> = started.iter().map(NodeProcess::at).collect();
-    started
-        .iter()
-        .for_each(|node| wait_for_members(node, all.clone()));
-}
-
-#[test]
-fn three_nodes_that_join_each_other_in_a_ring_are_one_network() {
-    let ports = [(); 3].map(|()| free_port());
-    let [a, b, c] = &ports;
-    start_at_once(&[(a, at(b)), (b, at(c)), (c, at(a))]);
-}
-
-#[test]
-fn three_nodes_with_the_same_list_of_peers_are_one_network_and_each_returns_to_it() {
-    let ports = [(); 3].map(|()| free_port());
-    let list = ports.each_ref().map(|port| at(port)).join(",");
-    let spawn = |port: &String| NodeProcess::spawn("storeserver", &["-p", port, "-h", &list]);
-    let mut nodes = ports.each_ref().map(spawn);
-    nodes.iter_mut().for_each(NodeProcess::wait_until_it_serves);
-    let (id, _) = network_and_members(nodes[0].at());
-    for (node, port) in nodes.iter_mut().zip(&ports) {
-        node.kill();
-        *node = spawn(port);
-        node.wait_until_it_serves();
-        assert_eq!(
-            network_and_members(node.at()).0,
-            id,
-            "the founder came back too"
-        );
-    }
-}
-
-#[test]
-fn a_first_node_by_address_that_starts_last_founds_no_second_network() {
-    let mut ports = [(); 3].map(|()| free_port());
-    ports.sort();
-    let list = ports.each_ref().map(|port| at(port)).join(",");
-    let spawn =
-        |index: usize| NodeProcess::spawn("storeserver", &["-p", &ports[index], "-h", &list]);
-    let [second, third] = [1, 2].map(spawn);
-    second.wait_for("for members that know this address");
-    let mut nodes = [spawn(0), second, third];
-    nodes.iter_mut().for_each(NodeProcess::wait_until_it_serves);
-    wait_for_members(&nodes[0], nodes.iter().map(NodeProcess::at).collect());
-}
-
-#[test]
-fn each_of_several_peers_is_waited_for() {
-    let (late, never) = (free_port(), free_port());
-    let peers = format!("{},{}", at(&never), at(&late));
-    let mut joiner = NodeProcess::spawn("location", &["-p", "0", "-h", &peers]);
-    joiner.wait_for("waiting for a peer: nothing listens at");
-    let node = NodeProcess::start_exactly("location", &["--bootstrap", "-p", &late]);
-    joiner.wait_until_it_serves();
-    wait_for_members(&node, vec![node.at(), joiner.at()]);
-}
-
-#[test]
-fn a_node_with_another_number_of_copies_ends_before_it_is_a_member() {
-    let node = NodeProcess::start_bootstrap("storeserver");
-    for wrong in [["--replicas", "2"], ["--on-split", "stop"]] {
-        let arguments = ["-p", "0", "-h", node.at(), wrong[0], wrong[1]];
-        let (code, stderr) = ended(&run("storeserver", &arguments));
-        assert_eq!(code, Some(2), "{stderr}");
-        assert!(!stderr.contains("Joining the network"), "{stderr}");
-    }
-    assert!(!node.says("added"), "{:?}", node.lines());
-}
-
 #[test]
 fn a_node_that_joins_over_ipv6_loopback_advertises_it() {
     if TcpListener::bind("[::1]:0").is_err() {
@@ -279,17 +148,6 @@ fn a_node_that_joins_over_ipv6_loopback_advertises_it() {
     let second = NodeProcess::start("location", &["-h", &format!("[::1]:{port}")]);
     assert_eq!(second.location.address(), "::1");
     wait_for_members(&first, vec![first.at(), second.at()]);
-}
-
-#[test]
-fn a_node_whose_peer_comes_late_does_not_say_that_it_did_not_run() {
-    let port = free_port();
-    let mut early = NodeProcess::spawn("location", &["-p", "0", "-h", &at(&port)]);
-    thread::sleep(Duration::from_secs(2));
-    let late = NodeProcess::start_exactly("location", &["--bootstrap", "-p", &port]);
-    early.wait_until_it_serves();
-    wait_for_members(&late, vec![early.at(), late.at()]);
-    assert!(!early.says("did not run"), "{:?}", early.lines());
 }
 
 #[test]

@@ -1,28 +1,22 @@
 //! Tags of nodes: are they seen everywhere, are bad ones refused, and does a store spread the copies of
-//! a key over zones so that it outlasts the end of a whole one?
+//! a key over zones?
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
 use crate::common::http::{HTTP, get_json, http_of};
-use crate::common::load::{
-    READ_STALL, WRITE_STALL, check_stalls, finish, machine, rounds, run_for_a_while, start_load,
-};
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, settle};
 use crate::common::{NodeProcess, SOON, ended, eventually, kill_at_once, run};
 use serde_json::{Value, json};
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::HeldCopy;
 use thrifty_p2p::endpoint::{BindOptions, Endpoint};
 use thrifty_p2p::handler::{BaseHandler, LocatorHandler, serve};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::membership::{Event, Tags};
 use thrifty_p2p::node::Node;
-use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::status::key::KeyStatus;
 
 /// Would run a script if it were taken for HTML.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>";
@@ -200,66 +194,6 @@ fn the_verdict_says_over_how_many_zones_the_copies_are_spread() {
         json_of("storestatus", &stores.nodes[0])["zones"],
         json!(null)
     );
-}
-
-/// The zones of the nodes that hold a key.
-fn zones_of(stores: &Stores, zones: &BTreeMap<Location, usize>, key: &str) -> Vec<usize> {
-    let peer = &stores.nodes[0].location;
-    let status = KeyStatus::ask(&Dialer::default(), peer, key.as_bytes()).unwrap();
-    let has_value = |held: &HeldCopy| held.bytes.is_some();
-    let holders = status.copies.iter();
-    let holders = holders.filter(|copy| copy.held.as_ref().is_some_and(has_value));
-    holders.map(|copy| zones[&copy.location]).collect()
-}
-
-#[test]
-fn a_whole_zone_that_is_killed_at_once_loses_no_acknowledged_write() {
-    long_test!();
-    const ZONES: usize = 3;
-    let _machine = machine();
-    let mut stores = Stores::start_in_zones(2 * ZONES, Some(ZONES), &["--replicas", "3"]);
-    let mut zones: BTreeMap<Location, usize> = BTreeMap::new();
-    for (index, node) in stores.nodes.iter().enumerate() {
-        zones.insert(node.location.clone(), index % ZONES);
-    }
-    let client = &stores.clients()[0];
-    let keys: Vec<String> = (0..100).map(|number| format!("spread {number}")).collect();
-    for key in &keys {
-        client.put(key.as_bytes(), b"value").unwrap();
-    }
-    let load = start_load(&stores, 4);
-    for round in 0..rounds(3, 50) {
-        eventually("each key has a copy in each zone", SOON, || {
-            keys.iter().all(|key| {
-                let mut found = zones_of(&stores, &zones, key);
-                found.sort_unstable();
-                found == [0, 1, 2]
-            })
-        });
-        run_for_a_while(&load);
-        load.reset_stalls();
-        let zone = round % ZONES;
-        let nodes = std::mem::take(&mut stores.nodes);
-        let (killed, left): (Vec<_>, Vec<_>) = nodes
-            .into_iter()
-            .partition(|node| zones[&node.location] == zone);
-        stores.nodes = left;
-        assert_eq!(killed.len(), 2);
-        let killed = stores.kill_all(killed);
-        stores.settle();
-        run_for_a_while(&load);
-        let what = format!("zone {zone} killed");
-        check_stalls(&what, &load, READ_STALL, 2 * WRITE_STALL);
-        let said = verdict(&stores.nodes[0]);
-        assert_eq!(said, (Some(0), "settled, 3 copies in 2 zones".into()));
-        for node in &killed {
-            let port = node.location.port().to_string();
-            let again = stores.spawn_in(Some(zone), &port, stores.nodes[0].at());
-            stores.admit(again);
-        }
-        stores.settle();
-    }
-    finish("zones killed", load, &stores);
 }
 
 #[test]

@@ -198,6 +198,14 @@ impl Cluster {
         self.resume(host);
     }
 
+    /// An hour of sweeps at one node, in few steps.
+    pub fn let_tombstones_age(&self, host: Host) {
+        for _ in 0..62 {
+            self.suspend(host, ms(60_000));
+            sleep(ms(2_100));
+        }
+    }
+
     /// Steps the wall clock of a host, to so many milliseconds ahead of the true time.
     pub fn set_clock(&self, host: Host, ahead: i64) {
         info!("sets the clock of .{host} to {ahead:+} ms");

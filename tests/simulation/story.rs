@@ -21,13 +21,15 @@ pub fn begin() {
     log::set_max_level(LevelFilter::Debug);
 }
 
-/// Has a process on that host logged this?
+/// The host of each line that has this.
+pub fn hosts_that_logged(part: &str) -> Vec<Host> {
+    let lines = LINES.lock().unwrap();
+    let found = lines.iter().filter(|(_, line)| line.contains(part));
+    found.map(|(host, _)| *host).collect()
+}
+
 pub fn has_logged(host: Host, part: &str) -> bool {
-    LINES
-        .lock()
-        .unwrap()
-        .iter()
-        .any(|(at, line)| *at == host && line.contains(part))
+    hosts_that_logged(part).contains(&host)
 }
 
 impl Log for Story {

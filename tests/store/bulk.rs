@@ -318,34 +318,6 @@ fn a_file_that_cannot_be_opened_is_wrong_usage_and_a_full_one_a_failure() {
 }
 
 #[test]
-fn a_dump_while_nodes_join_and_fail_has_every_key_once() {
-    long_test!();
-    let mut stores = Stores::start(4, &["--replicas", "3", "--page-delay", "20"]);
-    let pairs = numbered(20_000);
-    let lines = lines_of(&pairs);
-    done(run_with_input(
-        "storeload",
-        &["-h", stores.nodes[0].at()],
-        &lines,
-    ));
-    let first = stores.nodes[0].at().to_owned();
-    let dumps = thread::spawn(move || {
-        let dumps = (0..6).map(|_| run("storedump", &["-h", &first]));
-        dumps.collect::<Vec<Output>>()
-    });
-    let joiner = stores.spawn_joiner();
-    stores.admit(joiner);
-    stores.kill(2);
-    for output in dumps.join().unwrap() {
-        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-        let dump = pairs_of(&output.stdout);
-        let missing = pairs.keys().filter(|key| !dump.contains_key(*key)).count();
-        assert_eq!(missing, 0, "of {} keys", pairs.len());
-        assert!(dump == pairs, "the dump has other values");
-    }
-}
-
-#[test]
 fn a_load_loses_no_line_while_a_node_is_killed() {
     long_test!();
     let mut stores = Stores::start(4, &["--replicas", "3"]);

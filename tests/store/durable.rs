@@ -2,9 +2,9 @@
 //!
 //! With `STORE_LONG=1` there are many more rounds.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use crate::common::checker::{CallError, KeyValueStore, Workload};
 use crate::common::load::{machine, rounds, run_for_a_while};
@@ -13,14 +13,7 @@ use crate::common::stores::{SETTLE_TIMEOUT, settle, stats};
 use crate::common::{NodeProcess, eventually, kill_at_once, run};
 use parking_lot::Mutex;
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{self, StoreSyncClient, TStoreSyncClient, Write};
 use thrifty_p2p::location::Location;
-use thrifty_p2p::rpc::dialer::call;
-use thrifty_p2p::store::durable::engine::{Engine, Fjall, MEMTABLE, SyncMode};
-use thrifty_p2p::store::durable::row::Change;
-use thrifty_p2p::store::once::recent_writes::{WriteId, WriteOutcome};
-use thrifty_p2p::store::placement::Key;
-use thrifty_p2p::store::versions::Entry;
 
 /// Nodes with data directories. A node that has ended is None.
 pub struct Durable {
@@ -32,11 +25,6 @@ pub struct Durable {
 impl Durable {
     /// Starts a network, and waits until it is settled.
     pub fn start(size: usize) -> Durable {
-        Durable::start_with(size, &[])
-    }
-
-    /// [`start`](Durable::start) with these options.
-    fn start_with(size: usize, options: &[&str]) -> Durable {
         let ports = (0..size).map(|_| free_port()).collect();
         let directory = tempfile::tempdir().unwrap();
         let nodes = (0..size).map(|_| None).collect();
@@ -45,10 +33,10 @@ impl Durable {
             ports,
             nodes,
         };
-        stores.spawn(0, &[&["--bootstrap"], options].concat());
+        stores.spawn(0, &["--bootstrap"]);
         let first = stores.node(0).at().to_owned();
         for index in 1..size {
-            stores.spawn(index, &[&["--host", &first], options].concat());
+            stores.spawn(index, &["--host", &first]);
         }
         stores.settle();
         stores
@@ -237,121 +225,6 @@ fn a_node_that_returns_copies_only_what_has_changed() {
     }
 }
 
-/// Adds a row to the directory of a node that has ended.
-fn append(data: &Path, change: Change) {
-    let engine = Fjall::open(&data.join("rows"), SyncMode::Always, MEMTABLE).unwrap();
-    engine.append(vec![change]).unwrap();
-    engine.sync().unwrap();
-}
-
-#[test]
-fn a_key_that_the_network_has_forgotten_does_not_come_back() {
-    long_test!();
-    let _machine = machine();
-    let mut stores = Durable::start(3);
-    put(&stores.client(0), "key", "value");
-    stores.kill(2);
-    // As a node would have it that was away when the key was deleted, for longer than the deletion
-    // is remembered.
-    let entry = Entry {
-        version: 1 << 60,
-        value: Some(b"old".to_vec().into()),
-    };
-    let change = Change::write(Key::new(b"forgotten"), &entry, None);
-    append(&stores.data(2), change);
-    stores.settle();
-    stores.spawn(2, &[]);
-    stores.settle();
-    for index in 0..3 {
-        assert_eq!(value(&stores.client(index), "forgotten"), None);
-        assert_eq!(
-            value(&stores.client(index), "key").as_deref(),
-            Some("value")
-        );
-    }
-    stores.kill_all();
-    (0..3).for_each(|index| stores.spawn(index, &[]));
-    stores.settle();
-    assert_eq!(
-        value(&stores.client(2), "forgotten"),
-        None,
-        "it is still on the disk"
-    );
-}
-
-/// The write of "key" with that id, as another attempt sends it.
-fn repeated_write(value: &str) -> Write {
-    let (key, value) = (b"key".to_vec(), value.as_bytes().to_vec());
-    let id = diststore::WriteId::new(7, 1, None);
-    Write::new(key, value, id, true, None, 0, None, None)
-}
-
-/// What the node at `index` replies to that write for a process that has that generation.
-fn write_at(stores: &Durable, index: usize, value: &str, generation: i64) -> i64 {
-    let at = &stores.node(index).location;
-    let write = |node: &mut StoreSyncClient<_, _>| {
-        node.write_as_primary(vec![repeated_write(value)], generation)
-    };
-    let reply = call(StoreSyncClient::new, at, write).unwrap();
-    reply.results.unwrap()[0].version.unwrap()
-}
-
-#[test]
-fn a_write_that_only_the_disk_of_its_primary_has_is_not_acknowledged() {
-    let _machine = machine();
-    let mut stores = Durable::start(3);
-    put(&stores.client(0), "other", "value");
-    stores.kill(2);
-    // As a node leaves it that dies before any other owner has the write.
-    let millis = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let version = (millis.as_millis() as i64) << 20;
-    let entry = Entry {
-        version,
-        value: Some(b"lost".to_vec().into()),
-    };
-    let outcome = WriteOutcome {
-        version,
-        ..WriteOutcome::default()
-    };
-    let id = WriteId {
-        origin: 7,
-        number: 1,
-    };
-    let change = Change::write(Key::new(b"key"), &entry, Some((id, outcome)));
-    append(&stores.data(2), change);
-    stores.spawn(2, &[]);
-    let reply = write_at(&stores, 2, "lost", 1);
-    assert!(reply < 0, "acknowledged with version {reply}");
-    stores.settle();
-    assert_eq!(value(&stores.client(0), "key"), None);
-}
-
-#[test]
-fn a_write_that_is_repeated_after_all_nodes_were_restarted_does_not_run_again() {
-    let _machine = machine();
-    let mut stores = Durable::start(3);
-    let topology = call(StoreSyncClient::new, &stores.node(0).location, |node| {
-        node.topology()
-    });
-    let members = topology.unwrap().members.unwrap();
-    let owner = stores.client(0).owner(b"key").unwrap();
-    let primary = (0..3).find(|index| stores.node(*index).location == owner);
-    let primary = primary.unwrap();
-    let is_primary = |node: &&diststore::NodeId| {
-        let location = node.location.as_ref().unwrap();
-        Location::try_from(location).unwrap() == owner
-    };
-    let generation = members.iter().find(is_primary).unwrap().generation.unwrap();
-    let version = write_at(&stores, primary, "first", generation);
-    assert!(version > 0);
-    stores.kill_all();
-    (0..3).for_each(|index| stores.spawn(index, &[]));
-    eventually("it is known", SETTLE_TIMEOUT, || {
-        write_at(&stores, primary, "second", generation) == version
-    });
-    assert_eq!(value(&stores.client(0), "key").as_deref(), Some("first"));
-}
-
 #[test]
 fn a_network_waits_for_the_members_without_which_keys_may_be_missing() {
     long_test!();
@@ -400,113 +273,6 @@ fn a_network_waits_for_the_members_without_which_keys_may_be_missing() {
     assert!(found.count() > 90, "three nodes had all keys");
 }
 
-/// Writes a hundred keys.
-fn put_all(stores: &Durable) {
-    for key in 0..100 {
-        put(&stores.client(0), &format!("key {key}"), "value");
-    }
-    stores.settle();
-}
-
-/// How many of them a node returns.
-fn found(stores: &Durable, index: usize) -> usize {
-    let client = stores.client(index);
-    let keys = (0..100).filter(|key| value(&client, &format!("key {key}")).is_some());
-    keys.count()
-}
-
-#[test]
-fn keys_of_which_no_owner_was_left_come_back_with_a_directory() {
-    long_test!();
-    let _machine = machine();
-    // Each death loses the only copy of some keys; three of five nodes the copies of others.
-    for (size, copies, dead) in [(2, "1", 1..2), (5, "3", 2..5)] {
-        let mut stores = Durable::start_with(size, &["--replicas", copies]);
-        put_all(&stores);
-        kill_at_once(stores.nodes[dead.clone()].iter_mut().flatten());
-        stores.nodes[dead.clone()].fill_with(|| None);
-        stores.settle();
-        let left = found(&stores, 0);
-        assert!(left < 100, "the dead had copies of all {left} keys");
-        dead.for_each(|index| stores.spawn(index, &[]));
-        stores.settle();
-        assert_eq!(found(&stores, 0), 100, "with {copies} copies");
-    }
-}
-
-#[test]
-fn after_an_orderly_stop_any_node_can_be_forced_to_go_on() {
-    long_test!();
-    let _machine = machine();
-    let mut stores = Durable::start(3);
-    put_all(&stores);
-    for index in 0..3 {
-        let mut node = stores.nodes[index].take().unwrap();
-        assert!(node.interrupt().success());
-    }
-    // The last one, which knows that it was the last, does not return.
-    stores.spawn(1, &["--force-bootstrap"]);
-    stores.settle();
-    assert_eq!(found(&stores, 1), 100);
-    stores.spawn(0, &[]);
-    stores.settle();
-    assert_eq!(found(&stores, 0), 100);
-}
-
-#[test]
-fn a_node_that_died_before_the_others_waits_for_them() {
-    let _machine = machine();
-    let mut stores = Durable::start(2);
-    put(&stores.client(0), "key", "old");
-    stores.kill(1);
-    stores.settle();
-    put(&stores.client(0), "key", "new");
-    stores.kill(0);
-    stores.spawn(1, &[]);
-    stores.node(1).wait_for("waits for more of its members");
-    stores.spawn(0, &[]);
-    stores.settle();
-    assert_eq!(value(&stores.client(1), "key").as_deref(), Some("new"));
-}
-
-#[test]
-fn a_node_is_the_same_at_another_port() {
-    let _machine = machine();
-    let mut stores = Durable::start(3);
-    put(&stores.client(0), "key", "value");
-    stores.kill_all();
-    stores.ports = (0..3).map(|_| free_port()).collect();
-    stores.spawn(0, &[]);
-    let first = stores.node(0).at().to_owned();
-    stores.spawn(1, &["--host", &first]);
-    stores.spawn(2, &["--host", &first]);
-    stores.settle();
-    for index in 0..3 {
-        assert_eq!(
-            value(&stores.client(index), "key").as_deref(),
-            Some("value")
-        );
-    }
-}
-
-#[test]
-fn the_last_node_that_leaves_keeps_its_keys() {
-    let _machine = machine();
-    let mut stores = Durable::start(2);
-    put(&stores.client(0), "key", "value");
-    for index in 0..2 {
-        let mut node = stores.nodes[index].take().unwrap();
-        assert!(node.interrupt().success());
-    }
-    stores.spawn(1, &[]);
-    eventually("the key is there", SETTLE_TIMEOUT, || {
-        stores
-            .client(1)
-            .get(b"key")
-            .is_ok_and(|value| value == Some(b"value".to_vec()))
-    });
-}
-
 #[test]
 fn a_rolling_restart_fails_no_call_and_copies_nothing_twice() {
     long_test!();
@@ -530,25 +296,5 @@ fn a_rolling_restart_fails_no_call_and_copies_nothing_twice() {
     finish(load, &stores);
     for key in 0..500 {
         assert!(value(&stores.client(2), &format!("more {key}")).is_some());
-    }
-}
-
-#[test]
-fn a_node_that_returns_keeps_calls_waiting_until_it_has_heard_the_others() {
-    let mut stores = Durable::start(2);
-    put(&stores.client(0), "key", "value");
-    stores.kill(1);
-    stores.settle();
-    stores.node(0).signal("STOP");
-    let began = std::time::Instant::now();
-    stores.spawn(1, &[]);
-    let client = stores.client(1);
-    let reader = std::thread::spawn(move || (client.get(b"key"), began.elapsed()));
-    // The other node is slow.
-    std::thread::sleep(Duration::from_millis(300));
-    stores.node(0).signal("CONT");
-    match reader.join().unwrap() {
-        (Ok(found), _) => assert_eq!(found, Some(b"value".to_vec())),
-        (Err(e), took) => assert!(took >= Duration::from_secs(3), "after {took:?}: {e}"),
     }
 }

@@ -1,15 +1,11 @@
 //! Does a listing have each key exactly once and in order, whatever becomes of the nodes?
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread;
 
 use crate::common::stores::Stores;
-use crate::common::{
-    NodeProcess, SOON, SetOnDrop, ended, eventually, program, run, run_with_input,
-};
+use crate::common::{NodeProcess, SOON, ended, eventually, program, run, run_with_input};
 use thrifty_p2p::bulk::tsv::{decode_key, encode};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
@@ -149,82 +145,6 @@ fn a_page_of_a_node_ends_before_it_is_too_large() {
     assert!(all.iter().map(|listed| &listed.key).eq(model.keys()));
     let error = client.list(b"", b"", 0).unwrap_err().to_string();
     assert!(error.contains("a page of 0 keys; at least 1"), "{error}");
-}
-
-#[test]
-fn each_key_that_is_there_all_the_while_is_listed_once_while_nodes_come_and_go() {
-    long_test!();
-    let mut stores = Stores::start(4, &["--replicas", "3", "--page-delay", "20"]);
-    let (at, location) = (
-        stores.nodes[0].at().to_owned(),
-        stores.nodes[0].location.clone(),
-    );
-    let ring = RingClient::connect(&location).unwrap();
-    let mut model = Model::new();
-    let fixed = (0..20_000).map(|number| (format!("key{number:05}").into(), Some(9)));
-    write(&ring, &mut model, fixed.collect());
-    let fixed: BTreeSet<Vec<u8>> = model.into_keys().collect();
-    let is_over = AtomicBool::new(false);
-    let check = |keys: &[Vec<u8>]| {
-        assert!(
-            keys.is_sorted_by(|one, next| one < next),
-            "twice, or not in order"
-        );
-        let others = keys.iter().filter(|key| !fixed.contains(*key));
-        let is_other = |key: &Vec<u8>| key.len() > 8 && fixed.contains(&key[..8]);
-        assert!(others.clone().all(is_other), "a key that was never written");
-        assert_eq!(keys.len() - others.count(), fixed.len(), "keys are missing");
-    };
-    let churn = || {
-        let (mut random, mut writes) = (Random(7), 0);
-        while !is_over.load(Relaxed) {
-            let key = format!("key{:05} {}", random.below(20_000), random.below(9));
-            match random.below(2) {
-                0 => ring.put(key.as_bytes(), b"value").unwrap(),
-                _ => drop(ring.delete(key.as_bytes()).unwrap()),
-            }
-            writes += 1;
-        }
-        writes
-    };
-    let list = || {
-        let (client, mut listings) = (StoreClient::new(location.clone()), 0);
-        while !is_over.load(Relaxed) {
-            let printed = run("storelist", &["-h", &at]);
-            let (status, stderr) = ended(&printed);
-            assert_eq!(status, Some(0), "{stderr}");
-            check(&keys_of(&printed.stdout));
-            let listed = pages(|cursor| {
-                // The network may not be settled for longer than a node waits.
-                let attempt = |_| client.list(b"key", cursor, 3000).ok();
-                Ok((0..12).find_map(attempt).expect("a page in two minutes"))
-            });
-            check(
-                &listed
-                    .into_iter()
-                    .map(|listed| listed.key)
-                    .collect::<Vec<_>>(),
-            );
-            listings += 1;
-        }
-        listings
-    };
-    thread::scope(|scope| {
-        let running = SetOnDrop(&is_over);
-        let (churn, list) = (scope.spawn(churn), scope.spawn(list));
-        let joiner = stores.spawn_joiner();
-        stores.admit(joiner);
-        stores.kill(2);
-        stores.settle();
-        stores.interrupt(1).wait();
-        let joiner = stores.spawn_joiner();
-        stores.admit(joiner);
-        stores.settle();
-        drop(running);
-        let (writes, listings) = (churn.join().unwrap(), list.join().unwrap());
-        println!("{listings} listings beside {writes} writes");
-        assert!(listings > 0 && writes > 0);
-    });
 }
 
 #[test]

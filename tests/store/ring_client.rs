@@ -5,15 +5,11 @@ use std::sync::Arc;
 use std::thread;
 
 use crate::common::checker::Workload;
-use crate::common::network::free_port;
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, eventually};
+use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
-use thrifty_p2p::client::{Conditional, StoreClient};
-use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
-use thrifty_p2p::rpc::dialer::call;
 use thrifty_p2p::store::limits::{MAX_KEY, MAX_VALUE};
 use thrifty_p2p::store::placement::Key;
 
@@ -68,28 +64,6 @@ fn keys_and_values_of_any_bytes_and_sizes_are_read_as_they_were_written() {
     for ((_, value), found) in pairs.iter().zip(&found).skip(1) {
         assert!(found.as_ref() == Some(value), "{} bytes", value.len());
     }
-}
-
-#[test]
-fn a_client_waits_for_a_node_that_is_joining() {
-    let peer = NodeProcess::start_bootstrap("storeserver");
-    // The other cannot join before this goes on.
-    peer.signal("STOP");
-    let port = free_port().to_string();
-    let joining: Location = format!("127.0.0.1:{port}").parse().unwrap();
-    let arguments = ["--port", &port, "--host", peer.at()];
-    let _node = NodeProcess::spawn("storeserver", &arguments);
-    eventually("the node refuses to tell its members", SOON, || {
-        let topology = call(StoreSyncClient::new, &joining, |node| node.topology());
-        topology.is_err_and(|error| error.is_refused())
-    });
-    thread::scope(|scope| {
-        let client = scope.spawn(|| RingClient::connect(&joining));
-        peer.signal("CONT");
-        let client = client.join().unwrap().unwrap();
-        client.put(b"key", b"value").unwrap();
-        assert_eq!(client.get(b"key").unwrap().unwrap(), b"value");
-    });
 }
 
 #[test]
@@ -215,26 +189,4 @@ fn a_refused_write_does_not_fail_others_in_its_batch() {
         let expected = (number % 4 != 0).then_some(key.clone());
         assert_eq!(other.get(&key).unwrap(), expected);
     }
-}
-
-#[test]
-fn a_lock_of_the_ring_client_outlasts_its_primary_and_expires() {
-    let mut stores = Stores::start(3, &[]);
-    let client = client_of(&stores, 0);
-    let taken = client
-        .put_expiring_if(b"lock", b"me", SOON * 100, 0)
-        .unwrap();
-    let held = client.read(b"lock").unwrap();
-    assert_eq!(taken, Conditional::Written(held.version));
-    assert!(held.expires_at.is_some());
-    stores.kill(stores.index_of(&client.primary(b"lock").unwrap()));
-    let differs = Conditional::Differs(held.version);
-    assert_eq!(client.put_if(b"lock", b"you", 0).unwrap(), differs);
-    assert_eq!(client.delete_if(b"lock", 1).unwrap(), differs);
-    client.delete_if(b"lock", held.version).unwrap();
-    let taken = client.put_expiring_if(b"lock", b"you", SOON / 100, 0);
-    assert!(matches!(taken, Ok(Conditional::Written(_))), "{taken:?}");
-    eventually("it has expired", SOON, || {
-        client.read(b"lock").unwrap().version == 0
-    });
 }

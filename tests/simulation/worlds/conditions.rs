@@ -1,11 +1,13 @@
 //! What conditional writes are told, alone and in a batch.
 
+use thrifty_p2p::client::Conditional;
 use thrifty_p2p::client::Conditional::{Differs, Written};
+use thrifty_p2p::client::ring::RingClient;
 
 use crate::attempts::{attempt, write};
-use crate::cluster::{Cluster, client};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, ms};
+use crate::kernel::{self, eventually, ms, now, sleep, up_to};
 use crate::run::simulate;
 use crate::scene::Scene;
 
@@ -71,5 +73,71 @@ fn a_read_shows_no_expired_value_that_took_the_place_of_another() {
             put();
         }
         scene.wait_for_calls();
+    });
+}
+
+#[test]
+fn each_value_goes_at_its_time_while_nodes_die_join_and_start_again() {
+    simulate(1, || {
+        let (mut scene, _) = Scene::of::<4>("");
+        for number in 0..8 {
+            scene.begin(&[1 + number % 2], move |judge, at, _| {
+                let (key, ttl) = (number.to_string(), ms(1) + up_to(3_000));
+                judge.put_expiring(at, &key, ttl, ms(150)).unwrap();
+                let (latest, mut began) = (now() + ttl + ms(150), now());
+                while judge.read(at, &key).unwrap().value.is_some() {
+                    assert!(began <= latest, "{key} outlives its time");
+                    sleep(ms(100));
+                    began = now();
+                }
+            });
+        }
+        sleep(ms(100));
+        scene.kill(4);
+        scene.start(5);
+        scene.start(4);
+        sleep(up_to(2_000));
+        scene.kill(3);
+        scene.finish();
+    });
+}
+
+#[test]
+fn values_that_nobody_reads_are_deleted_too_and_no_others() {
+    simulate(1, || {
+        Cluster::of(2, "");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        for key in 0..20 {
+            let ttl = ms(if key < 15 { 1 } else { 3_600_000 });
+            ring.put_expiring(&[key], b"", ttl).unwrap();
+        }
+        let has_five = |host| stats(host).unwrap().keys == Some(5);
+        assert!(eventually(ms(20_000), || (1..=2).all(has_five)));
+        ring.put_expiring(b"more", b"", ms(1)).unwrap();
+        sleep(ms(5));
+        assert_eq!(ring.count(b"").unwrap(), 5);
+    });
+}
+
+#[test]
+fn a_lock_outlasts_its_primary_and_can_be_taken_as_soon_as_it_has_expired() {
+    simulate(1, || {
+        let (scene, [primary, ..]) = Scene::of::<3>("");
+        let (ring, key) = (
+            RingClient::connect(&location(primary)).unwrap(),
+            scene.key.as_bytes(),
+        );
+        ring.delete_if(key, ring.read(key).unwrap().version)
+            .unwrap();
+        let lock = || ring.put_expiring_if(key, b"", ms(3_000), 0).unwrap();
+        let (taken, end, held) = (lock(), now() + ms(3_050), ring.read(key).unwrap());
+        assert!(taken == Conditional::Written(held.version) && held.expires_at.is_some());
+        scene.kill(primary);
+        let differs = Conditional::Differs(held.version);
+        assert_eq!(ring.put_if(key, b"", 0).unwrap(), differs);
+        assert_eq!(ring.delete_if(key, 1).unwrap(), differs);
+        sleep(end - now());
+        assert!(matches!(lock(), Conditional::Written(_)));
+        assert!(!ring.nodes().contains(&location(primary)));
     });
 }

@@ -5,12 +5,13 @@ use std::fs;
 use md5::{Digest, Md5};
 use serde_json::{Map, Value};
 
-use crate::cluster::client;
+use crate::cluster::{Cluster, client, stats};
 use crate::disk::Health;
 use crate::judge::Judge;
 use crate::kernel::{eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
+use crate::story::has_logged;
 
 #[test]
 fn a_write_is_acknowledged_only_when_the_disk_of_every_owner_has_it() {
@@ -45,13 +46,14 @@ fn a_node_that_missed_a_write_does_not_serve_alone_after_a_power_cut() {
 }
 
 #[test]
-fn a_key_whose_only_owner_died_returns_with_its_disk() {
-    simulate(2, || {
-        let (mut scene, [owner, _, _]) = Scene::of("--data --replicas 1");
+fn a_key_whose_owners_have_all_died_returns_with_their_disks() {
+    simulate_seeds(2, |seed| {
+        let copies = [1, 3][seed as usize % 2];
+        let (mut scene, hosts) = Scene::of::<4>(&format!("--data --replicas {copies}"));
         sleep(ms(3_000));
-        scene.kill(owner);
+        hosts[..copies].iter().for_each(|owner| scene.kill(*owner));
         scene.settle();
-        scene.start(owner);
+        hosts[..copies].iter().for_each(|owner| scene.start(*owner));
         scene.finish();
     });
 }
@@ -172,6 +174,69 @@ fn a_directory_opens_whose_state_was_written_in_another_order() {
         fs::write(path, format!(r#"{{{fields},"checksum":"{sum:032x}"}}"#)).unwrap();
         scene.start(host);
         assert!(eventually(ms(5_000), || scene.read(host).is_some()));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_that_the_network_has_forgotten_does_not_come_back() {
+    simulate(1, || {
+        let (mut scene, [stays, away]) = Scene::of("--data");
+        scene.leave(away);
+        scene.delete(stays);
+        let with_tombstone = stats(stays).unwrap().bytes;
+        scene.let_tombstones_age(stays);
+        assert!(stats(stays).unwrap().bytes < with_tombstone);
+        scene.start(away);
+        scene.settle();
+        scene.black_out();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_network_starts_again_from_its_disks_at_other_addresses() {
+    simulate(1, || {
+        let (mut scene, hosts) = Scene::of::<3>("--data");
+        hosts.into_iter().for_each(|host| scene.kill(host));
+        for host in hosts {
+            scene.move_disk(host, host + 3);
+            scene.start(host + 3);
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn of_two_nodes_only_the_one_that_ended_last_serves_alone() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [first, last]) = Scene::of("--data");
+        let end = [Cluster::kill, Cluster::leave][seed as usize % 2];
+        end(&scene, first);
+        scene.settle();
+        assert!(scene.put(last));
+        end(&scene, last);
+        scene.start_with(first, "");
+        sleep(ms(5_000));
+        assert!(has_logged(first, "waits for more of its members"));
+        scene.kill(first);
+        scene.start_with(last, "");
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_returns_keeps_calls_waiting_until_it_has_heard_the_others() {
+    simulate(1, || {
+        let (mut scene, [returns, slow]) = Scene::of("--data");
+        scene.kill(returns);
+        scene.settle();
+        scene.stop(slow);
+        scene.start_with(returns, "");
+        assert!(eventually(ms(5_000), || stats(returns).is_some()));
+        scene.begin(&[returns], |judge, at, key| judge.read(at, key).unwrap());
+        sleep(ms(300));
+        scene.resume(slow);
         scene.finish();
     });
 }

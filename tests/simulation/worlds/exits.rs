@@ -108,6 +108,7 @@ fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
             cluster.start_with(2, &format!("-h {} {option}", location(1)));
             assert_ends(&cluster, 2, 2, words);
         }
+        assert!(!has_logged(1, "added") && !has_logged(2, "Joining the network"));
         cluster.settle();
     });
 }

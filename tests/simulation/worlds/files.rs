@@ -4,9 +4,9 @@ use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::bulk::{dump, load};
 use thrifty_p2p::client::ring::RingClient;
 
-use crate::cluster::{Cluster, location};
+use crate::cluster::{Cluster, client, location};
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, ms, now, sleep};
+use crate::kernel::{self, below, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::CLIENT;
 use crate::story::has_logged;
@@ -32,10 +32,29 @@ fn dump(ring: &RingClient) -> String {
     lines.concat()
 }
 
+/// The keys as such lines, in pages from the client and from a node. Other keys come and go between them.
+fn list(ring: &RingClient) -> String {
+    let (mut lines, mut cursor) = (String::new(), Some(Vec::new()));
+    while let Some(from) = cursor {
+        let other = format!("{}+", below(70));
+        ring.put(other.as_bytes(), b"").unwrap();
+        let page = match below(2) {
+            0 => ring.list(b"", &from, 25).unwrap(),
+            _ => client(1).list(b"", &from, 25).unwrap(),
+        };
+        ring.delete(other.as_bytes()).unwrap();
+        let keys = page.keys.iter().filter(|it| it.key != other.as_bytes());
+        lines.extend(keys.map(|it| format!("{}\tvalue\n", it.key.escape_ascii())));
+        cursor = page.cursor;
+    }
+    lines
+}
+
 #[test]
-fn a_dump_has_each_key_once_while_keys_move() {
-    simulate_seeds(2, |seed| {
-        let (mut cluster, hosts) = (Cluster::of(3, "--replicas 1"), [1, 2, 3, 4]);
+fn a_dump_and_a_listing_have_each_key_once_while_keys_move() {
+    simulate_seeds(6, |seed| {
+        let options = ["--replicas 1", "--replicas 1", "--replicas 2"][seed as usize % 3];
+        let (mut cluster, hosts) = (Cluster::of(3, options), [1, 2, 3, 4]);
         let ring = RingClient::connect(&location(1)).unwrap();
         load(&ring, &lines("value"));
         cluster.spoil(&hosts, &hosts, DelaysCalls("pull", ms(300)));
@@ -45,12 +64,13 @@ fn a_dump_has_each_key_once_while_keys_move() {
             &[2, 3],
             DelaysCalls("scan", kernel::up_to(600)),
         );
-        match seed % 2 {
+        match seed % 3 {
             0 => cluster.start(4),
-            _ => cluster.interrupt(3),
+            1 => cluster.interrupt(3),
+            _ => cluster.kill(3),
         }
         for _ in 0..3 {
-            assert_eq!(dump(&ring), lines("value"));
+            assert_eq!([dump, list][seed as usize / 3 % 2](&ring), lines("value"));
         }
     });
 }

@@ -12,6 +12,7 @@ mod files;
 mod founding;
 mod full_disks;
 mod limits;
+mod mixed;
 mod moves;
 mod original;
 mod races;

@@ -2,12 +2,13 @@
 
 use thrifty_p2p::diststore::Phase;
 
-use crate::cluster::{client, location, stats};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{Link, any, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call, owners};
+use crate::workload::Workload;
 
 #[test]
 fn a_key_is_read_written_and_listed_in_every_step_of_its_move() {
@@ -308,5 +309,26 @@ fn a_key_that_has_returned_with_a_disk_is_deleted_before_it_has_moved() {
         sleep(ms(3_000));
         scene.delete(owner);
         scene.finish();
+    });
+}
+
+#[test]
+fn a_whole_zone_that_dies_loses_no_acknowledged_write() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("--replicas 2");
+        let line = |host| format!("--tag zone={} -h {},{}", host % 2, location(1), location(2));
+        (1..=4).for_each(|host| cluster.start_with(host, &line(host)));
+        cluster.settle();
+        let workload = Workload::start(&cluster, ms(0));
+        for zone in [[1, 3], [2, 4]] {
+            workload.rush();
+            next_call("replicate");
+            zone.into_iter().for_each(|host| cluster.kill(host));
+            cluster.settle();
+            zone.into_iter()
+                .for_each(|host| cluster.start_with(host, &line(host)));
+            cluster.settle();
+        }
+        workload.finish(&cluster);
     });
 }

@@ -2,29 +2,67 @@
 
 use std::sync::{Arc, OnceLock};
 
+use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::sys::simulated::net::listen;
 
 use crate::attempts::{attempt, write};
-use crate::cluster::{call, location};
+use crate::cluster::{call, client, location};
 use crate::disk::Health;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Host, Link, ProcessId, address_of, below, eventually, ms, now, sleep};
 use crate::legacy_handler::{Handler, STORE};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, owners};
+use crate::story::has_logged;
+
+/// A store of the original.
+pub struct Original {
+    pub host: Host,
+    pub process: ProcessId,
+    handler: Arc<OnceLock<Handler>>,
+}
+
+impl Original {
+    /// Without a peer it starts a network.
+    pub fn start(host: Host, peer: Option<Host>) -> Original {
+        log::info!("starts the original at .{host} with the peer {peer:?}");
+        let handler = Arc::new(OnceLock::new());
+        let started = handler.clone();
+        let process = kernel::start(host, move || {
+            let listener = listen((address_of(host), location(host).port()).into()).unwrap();
+            let node = Handler::new(STORE, location(host), peer.map(location).as_ref());
+            started.get_or_init(|| node).serve(&listener);
+        });
+        Original {
+            host,
+            process,
+            handler,
+        }
+    }
+
+    fn value_of(&self, key: &str) -> Option<Vec<u8>> {
+        self.handler.get()?.value_of(key)
+    }
+
+    /// While it puts its keys to others, its port is open and it answers nobody.
+    pub fn leave(self) {
+        kernel::stop(self.process);
+        let putting = kernel::start(self.host, move || self.handler.get().unwrap().clean_up());
+        assert!(eventually(ms(30_000), || kernel::status(putting).is_some()));
+        kernel::kill(self.process);
+        // What it has put arrives.
+        sleep(ms(500));
+    }
+}
 
 /// Lets a store of the original join on the next host.
-fn join_original(scene: &Scene) -> (Handler, ProcessId) {
-    let (host, started) = (scene.new_host(), Arc::new(OnceLock::new()));
-    let handler = started.clone();
-    let process = kernel::start(host, move || {
-        let listener = listen((address_of(host), location(host).port()).into()).unwrap();
-        let node = Handler::new(STORE, location(host), Some(&location(1)));
-        handler.get_or_init(|| node).serve(&listener);
-    });
+fn join_original(scene: &Scene) -> Original {
+    let original = Original::start(scene.new_host(), Some(1));
     sleep(ms(3_000));
-    (started.get().unwrap().clone(), process)
+    original
 }
 
 /// Goes on with a key whose primary is on that host, of N.
@@ -38,7 +76,7 @@ fn choose_key<const N: usize>(scene: &mut Scene, primary: Host) {
 fn an_empty_value_that_the_original_has_made_up_replaces_none() {
     simulate(2, || {
         let (mut scene, [theirs, ours]) = Scene::before_join("");
-        let (original, _) = join_original(&scene);
+        let original = join_original(&scene);
         choose_key::<2>(&mut scene, ours);
         let before = scene.read(ours).unwrap();
         // Longer ago than what a late handover may replace.
@@ -80,18 +118,15 @@ fn stores_that_restart_from_their_disks_beside_the_original_wait_for_each_other(
 #[test]
 fn a_value_outlives_the_node_of_the_original_that_owns_it() {
     simulate_seeds(2, |seed| {
-        let (scene, [theirs, ours, _]) = Scene::before_join("");
-        let (original, process) = join_original(&scene);
+        let (scene, [_, ours, _]) = Scene::before_join("");
+        let original = join_original(&scene);
         let before = original.value_of(&scene.key).expect("it has got its key");
         assert!(scene.put(ours));
         assert_ne!(original.value_of(&scene.key), Some(before));
-        if seed % 2 == 0 {
-            // While it leaves, its port is open and it answers nobody.
-            kernel::stop(process);
-            kernel::start(theirs, move || original.clean_up());
-            sleep(ms(500));
+        match seed % 2 {
+            0 => original.leave(),
+            _ => kernel::kill(original.process),
         }
-        kernel::kill(process);
         scene.finish();
     });
 }
@@ -100,10 +135,10 @@ fn a_value_outlives_the_node_of_the_original_that_owns_it() {
 fn a_write_that_was_refused_beside_the_original_does_not_run_when_that_is_gone() {
     simulate(1, || {
         let (scene, [theirs, ours]) = Scene::before_join("");
-        let (_, process) = join_original(&scene);
+        let original = join_original(&scene);
         let late = [write(1, "late", Some(b"value"), Some(0))];
         assert!(attempt(ours, late.clone())[0].refused.is_some());
-        kernel::kill(process);
+        kernel::kill(original.process);
         scene.settle();
         scene.declare_gone(theirs);
         assert!(attempt(ours, late)[0].refused.is_some());
@@ -134,7 +169,7 @@ fn write_all(keys: &[String], value: &[u8]) {
 fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else() {
     simulate(1, || {
         let (scene, [theirs, ours]) = Scene::before_join("");
-        let ((original, _), keys, began) = (join_original(&scene), their_keys(600), now());
+        let (original, keys, began) = (join_original(&scene), their_keys(600), now());
         scene.spoil(&[ours], &[theirs], DelaysCalls("ping", ms(10)));
         write_all(&keys, b"old");
         assert!(now() - began < ms(1_000));
@@ -151,7 +186,7 @@ fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else(
 fn an_undo_reaches_the_original_unless_the_value_came_from_there() {
     simulate(1, || {
         let (scene, [theirs, ours, full]) = Scene::before_join("--data");
-        let (original, _) = join_original(&scene);
+        let original = join_original(&scene);
         let value = || original.value_of(&scene.key).unwrap();
         let fill_disk = || {
             for health in [Health::Good, Health::Full] {
@@ -179,7 +214,7 @@ fn an_undo_reaches_the_original_unless_the_value_came_from_there() {
 fn our_last_node_hands_all_over_to_an_original_that_is_slow_and_loses_connections() {
     simulate(2, || {
         let (scene, [theirs, ours]) = Scene::before_join("");
-        let (original, _) = join_original(&scene);
+        let original = join_original(&scene);
         // Each fills a page.
         let (keys, value) = (
             Vec::from_iter((0..12).map(|nth| format!("large{nth}"))),
@@ -210,7 +245,7 @@ fn our_last_node_hands_all_over_to_an_original_that_is_slow_and_loses_connection
 fn an_empty_put_that_must_wait_replaces_no_value_in_the_last_handover() {
     simulate(1, || {
         let (scene, [_, ours]) = Scene::before_join("");
-        let (original, _) = join_original(&scene);
+        let original = join_original(&scene);
         let handover = kernel::Trap::set(ours, "main", "doubts::Doubts");
         scene.interrupt(ours);
         handover.catch();
@@ -221,5 +256,73 @@ fn an_empty_put_that_must_wait_replaces_no_value_in_the_last_handover() {
         drop(handover);
         assert_eq!(scene.wait_for_end(ours), 0);
         assert_eq!(original.value_of("late"), Some(b"value".into()));
+    });
+}
+
+#[test]
+fn a_ring_client_calls_primaries_only_without_the_original() {
+    simulate(1, || {
+        let (scene, [_, ours, _]) = Scene::before_join("");
+        let (original, key) = (join_original(&scene), scene.key.as_bytes());
+        let ring = RingClient::connect(&location(ours)).unwrap();
+        assert_eq!(ring.primary(key), None);
+        ring.put(key, b"new").unwrap();
+        assert_eq!(original.value_of(&scene.key).unwrap(), b"new");
+        assert_eq!(ring.get_many(&[key]).unwrap(), [Some(b"new".into())]);
+        kernel::kill(original.process);
+        assert!(eventually(ms(9_000), || ring.primary(key).is_some()));
+        assert_eq!(ring.get(key).unwrap().unwrap(), b"new");
+    });
+}
+
+#[test]
+fn a_key_that_only_the_original_holds_is_deleted_also_after_a_read_or_while_it_hangs() {
+    simulate_seeds(3, |seed| {
+        let (scene, [theirs, ours]) = Scene::before_join("");
+        let (original, key) = (join_original(&scene), their_keys(1).remove(0));
+        call(theirs, |node| node.put(key.clone().into(), b"value".into())).unwrap();
+        sleep(ms(100));
+        match seed % 3 {
+            0 => kernel::stop(original.process),
+            1 => assert!(client(ours).get(key.as_bytes()).unwrap().is_some()),
+            _ => (),
+        }
+        assert_eq!(client(ours).delete(key.as_bytes()).unwrap(), seed % 3 > 0);
+        sleep(ms(8_000));
+        kernel::resume(original.process);
+        sleep(ms(5_000));
+        assert_eq!(original.value_of(&key).unwrap(), b"");
+        assert!(!client(ours).delete(key.as_bytes()).unwrap());
+    });
+}
+
+#[test]
+fn what_could_not_be_handed_over_is_counted_and_is_a_failure() {
+    simulate(1, || {
+        let (scene, [_, ours]) = Scene::before_join("");
+        kernel::stop(join_original(&scene).process);
+        scene.interrupt(ours);
+        assert_eq!(scene.wait_for_end(ours), 4);
+        assert!(has_logged(ours, "not handed over and lost: 2 keys"));
+    });
+}
+
+#[test]
+fn two_of_ours_that_are_left_among_many_originals_stay_settled_and_serve() {
+    simulate(1, || {
+        let (scene, [dies, stays, _]) = Scene::of("");
+        (50..56).for_each(|host| _ = Original::start(host, Some(stays)));
+        sleep(ms(3_000));
+        scene.kill(dies);
+        sleep(ms(8_000));
+        for _ in 0..16 {
+            let (began, status) = (
+                now(),
+                StoreStatus::ask(&Dialer::default(), &location(stays)),
+            );
+            assert!(status.unwrap().is_settled());
+            assert!(scene.put(stays) && scene.read(stays).is_some() && now() - began < ms(500));
+            sleep(ms(500));
+        }
     });
 }

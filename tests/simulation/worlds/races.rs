@@ -70,11 +70,7 @@ fn a_tombstone_of_a_long_split_stays_until_the_store_knows_who_has_returned() {
         sleep(ms(8_000));
         scene.stop(away);
         scene.delete(deletes);
-        // An hour of sweeps that costs few steps.
-        for _ in 0..62 {
-            scene.suspend(deletes, ms(60_000));
-            sleep(ms(2_100));
-        }
+        scene.let_tombstones_age(deletes);
         let traps =
             ["events", "status", "connection"].map(|it| Trap::set(deletes, it, "::Rebalance"));
         scene.heal();
