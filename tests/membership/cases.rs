@@ -227,6 +227,9 @@ fn a_member_is_silent_until_one_node_has_proof_that_its_process_has_ended() {
         assert_eq!(status(&simulator, id, 2), Some(Status::Down));
         assert!(out_of_reach(&simulator, id).is_empty(), "host {id} is told");
     }
+    let mut node = simulator.node(0).unwrap().clone();
+    assert!(!node.declare_gone(simulator.now(0), &location(2)));
+    assert_eq!(node.status_of(&location(2)), None, "no probe tells of it");
 }
 
 #[test]

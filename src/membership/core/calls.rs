@@ -82,7 +82,7 @@ impl Membership {
     }
 
     /// Is there proof that the process of this DOWN member has ended?
-    fn has_ended(&self, member: &Member) -> bool {
+    pub(super) fn has_ended(&self, member: &Member) -> bool {
         let is_down = member.status == Status::Down && !member.is_legacy();
         is_down && !self.out_of_reach.contains_key(&member.location)
     }

@@ -97,18 +97,21 @@ impl StoreStatus {
     pub fn declare_gone(dialer: &Dialer, peer: &Location, gone: &Location) -> Result<usize, Error> {
         let nodes: Vec<Location> = ring(dialer, peer)?.nodes().cloned().collect();
         let deadline = Instant::now() + SUSPICION_TIMEOUT;
-        let declare = |node: &Location| loop {
-            let is_behind = !nodes.contains(gone) && ring(dialer, node)?.contains(gone);
-            match call(dialer, node, |node| node.declare_gone(gone.into())) {
-                // One of the original keeps no record of it.
-                Err(e) if e.is_unknown_method() => return Ok(false),
-                Ok(false) if is_behind && Instant::now() < deadline => thread::sleep(PAUSE),
-                Ok(false) if is_behind => {
+        for node in nodes.iter().filter(|_| !nodes.contains(gone)) {
+            while ring(dialer, node).is_ok_and(|ring| ring.contains(gone)) {
+                if Instant::now() >= deadline {
                     return Err(Error::Usage(format!(
                         "{gone} is not out of reach of {node}"
                     )));
                 }
-                declared => return declared,
+                thread::sleep(PAUSE);
+            }
+        }
+        let declare = |node: &Location| {
+            match call(dialer, node, |node| node.declare_gone(gone.into())) {
+                // One of the original keeps no record of it.
+                Err(e) if e.is_unknown_method() => Ok(false),
+                declared => declared,
             }
         };
         let declared = parallel_map(&nodes, PARALLEL, declare);
