@@ -20,6 +20,7 @@ from .peers import Peers, pause
 from .ring import Ring
 
 ATTEMPT_TIMEOUT = 5.0  # seconds; longer than it takes the nodes to find out that one of them hangs
+DETECTION = 3.0  # about as long as that takes: no other node can answer sooner
 TOPOLOGY_AGE = 1.0  # after which the members are asked for again
 NOT_IN_TIME = "could not be reached in time"  # by this text a node tells that it has given up
 IN_DOUBT = "may have taken effect"
@@ -95,7 +96,7 @@ class Router:
         fewer results than it has keys."""
         deadline, reason = now() + self._timeout, "no node has finished the call"
         results: dict[int, T] = {}
-        patience = min(ATTEMPT_TIMEOUT, self._timeout / 2)  # a node that hangs leaves time for another
+        patience = min(ATTEMPT_TIMEOUT, max(self._timeout / 2, DETECTION))  # leaves time for another node
         while now() < deadline:
             left = [index for index in range(len(keys)) if index not in results]
             for name, indexes in self._by_node(keys, left, reads, deadline).items():

@@ -115,8 +115,9 @@ class FailureTest(Case):
             peer = f"127.0.0.1:{silent.getsockname()[1]}"
             self.assertRaisesRegex(Unavailable, f"{peer} does not answer", Store, peer, timeout=0.2)
 
+    @unittest.skipUnless(IS_LONG, "a long test")
     def test_a_short_timeout_leaves_time_for_a_second_attempt(self) -> None:
-        store, send, calls = Store(self.node("--bootstrap"), timeout=4), Client.send_write_many, count()
+        store, send, calls = Store(self.node("--bootstrap"), timeout=5), Client.send_write_many, count()
         with patch.object(Client, "send_write_many", lambda *call: next(calls) and send(*call)):
             store["a"] = "apple"
         self.assertGreater(next(calls), 1)
