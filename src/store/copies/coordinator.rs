@@ -16,7 +16,6 @@ use crate::store::cluster::view::View;
 use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
 use crate::store::once::duplicates::Outcomes;
-use crate::store::once::skipped::Skipped;
 use crate::store::placement::NodeId;
 use crate::store::request::WriteReply;
 use crate::store::splits::losses::SplitLosses;
@@ -217,7 +216,7 @@ impl Coordinator {
             end_replay(&self.storage, &execution);
         } else if let Some(last) = writes.last() {
             let replaces = writes.writes()[0].replaces;
-            let skipped = Skipped::between(key, replaces, own, last.version);
+            let skipped = self.outcomes.skipped(key, replaces, own, last.version);
             self.outcomes.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
         }

@@ -131,7 +131,7 @@ impl CopyReceiver {
         let is_durable = self.storage.disk().is_durable();
         let mut change = is_durable.then(|| Change::write(key, &write.entry, stored));
         let (applied, held) = self.storage.table.swap_in_copy(key, write.entry);
-        skipped.extend(Skipped::between(key, write.replaces, held, version));
+        skipped.extend(self.outcomes.skipped(key, write.replaces, held, version));
         let is_new = match applied {
             Applied::Older(newer) => return Err(self.older(key, newer, write.must_keep)),
             Applied::Kept => true,

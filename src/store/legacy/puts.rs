@@ -36,10 +36,11 @@ pub struct WaitingPut {
 impl WaitingPuts {
     /// Adds a put, in place of an earlier one of the key. False if there is no room for it.
     pub fn add(&mut self, key: Vec<u8>, put: WaitingPut) -> bool {
-        self.remove(&key);
+        let freed = self.puts.get(&key).map_or(0, |earlier| size(&key, earlier));
         let size = size(&key, &put);
-        let has_room = self.bytes + size <= MAX_BYTES;
+        let has_room = self.bytes - freed + size <= MAX_BYTES;
         if has_room {
+            self.remove(&key);
             self.bytes += size;
             self.puts.insert(key, put);
         }
@@ -109,7 +110,7 @@ mod tests {
         puts.finish(b"a", &put(b"1", 1));
         assert_eq!(puts.after(None), Some((b"a".to_vec(), put(b"2", 2))));
         assert_eq!(puts.after(Some(b"a")), None);
-        assert!(!puts.add(b"b".to_vec(), put(&vec![0; MAX_BYTES], 3)));
+        assert!(!puts.add(b"a".to_vec(), put(&vec![0; MAX_BYTES], 3)));
         assert_eq!(puts.len(), 1);
         puts.finish(b"a", &put(b"2", 2));
         assert_eq!((puts.after(None), puts.bytes), (None, 0));

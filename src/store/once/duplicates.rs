@@ -21,6 +21,7 @@ use crate::store::placement::{Key, NodeId};
 use crate::store::request::{WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
+use crate::store::versions::writer_of;
 use crate::sys::{Instant, Mutex};
 
 /// How long a call takes at most whose reply is not too late, in milliseconds.
@@ -80,7 +81,7 @@ impl Outcomes {
         let asked = writes.filter(|(key, request)| {
             self.is_doubtful(*key, request)
                 && (self.recent.ask_others(request.id, self.started_ms(request))
-                    || !self.knows_writes(*key))
+                    || self.may_be_undone(*key, request))
         });
         self.recall_from_peers(asked.map(|(_, request)| request).collect())
     }
@@ -98,7 +99,6 @@ impl Outcomes {
         }
         let is_disputed = || elsewhere.get(&request.id).is_some_and(|it| rank(it) > 0);
         match self.recall(request) {
-            // It may come from an owner that has missed the undo, which follows with the key.
             Recall::Known(outcome) if !outcome.is_undone && is_disputed() => {
                 Some(WriteReply::Unfinished)
             }
@@ -148,6 +148,13 @@ impl Outcomes {
     fn is_doubtful(&self, key: Key<'_>, request: &WriteRequest) -> bool {
         let is_open = || self.recall(request) == Recall::AskedFor;
         request.is_retry || !self.knows_writes(key) || is_open()
+    }
+
+    /// May what is known of a write come from an owner that has missed its undo? That follows with the key.
+    fn may_be_undone(&self, key: Key<'_>, request: &WriteRequest) -> bool {
+        let me = writer_of(self.view.routing().me().writer_id().into());
+        matches!(self.recall(request), Recall::Known(it) if writer_of(it.version) != me)
+            && !self.knows_writes(key)
     }
 
     /// Does this node know what became of the finished writes of the key?

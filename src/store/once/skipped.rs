@@ -15,7 +15,7 @@ use crate::store::placement::Key;
 use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::storage::unfinished_copies::UnfinishedCopy;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::versions::{undo_of, writer_of};
+use crate::store::versions::{undo_of, writer_of, written_at};
 
 /// Versions of a key that its primary did not know when it wrote a later one.
 pub(crate) struct Skipped {
@@ -25,12 +25,7 @@ pub(crate) struct Skipped {
 
 impl Skipped {
     /// Those between a version and the one that it `replaces`. None if the one `held` here shows that there are none.
-    pub fn between(
-        key: Key<'_>,
-        replaces: Option<i64>,
-        held: i64,
-        version: i64,
-    ) -> Option<Skipped> {
+    fn between(key: Key<'_>, replaces: Option<i64>, held: i64, version: i64) -> Option<Skipped> {
         let versions = replaces?.saturating_add(1)..version;
         // An undo finds its own write here, which may have replaced others.
         (is_skipped(held, &versions) || (held < version && undo_of(held) == version)).then(|| {
@@ -48,6 +43,22 @@ fn is_skipped(version: i64, between: &Range<i64>) -> bool {
 }
 
 impl Outcomes {
+    /// What a version skips that takes the place of the one `held`. If this node was down since it got that, it
+    /// may have missed others, as in [`on_missed`](Outcomes::on_missed).
+    pub fn skipped(
+        &self,
+        key: Key<'_>,
+        replaces: Option<i64>,
+        held: i64,
+        version: i64,
+    ) -> Option<Skipped> {
+        let routing = self.view.routing();
+        let has_gap = written_at(held) < routing.me().generation
+            && !routing.is_settled()
+            && !routing.holds(key);
+        Skipped::between(key, if has_gap { Some(0) } else { replaces }, held, version)
+    }
+
     /// Forgets the writes of these versions. The caller has no unfinished copies locked.
     pub fn forget(&self, skipped: &[Skipped]) {
         if !skipped.is_empty() {

@@ -217,14 +217,15 @@ impl Rebalance {
         }
     }
 
-    /// Has that peer had a placement that this node has not had? Those before a shared one are over.
+    /// May that peer have had a placement that this node has not had? Those before a shared one are over.
     fn has_other_list(&self, node: &NodeId) -> bool {
-        self.statuses.get(node).is_some_and(|status| {
-            let known = status.placement_ids.iter().map(|id| self.knows(*id));
-            known
-                .skip_while(|is_known| !is_known)
-                .any(|is_known| !is_known)
-        })
+        let Some(status) = self.statuses.get(node) else {
+            return self.placements[0].contains(node);
+        };
+        let known = status.placement_ids.iter().map(|id| self.knows(*id));
+        known
+            .skip_while(|is_known| !is_known)
+            .any(|is_known| !is_known)
     }
 
     fn is_drained(&mut self) -> bool {

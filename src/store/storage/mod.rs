@@ -82,8 +82,8 @@ impl Storage {
         self.disk().append(change.filter(|_| is_kept))
     }
 
-    /// The entry that was `read`, or a newer finished one of the table: after a split, reads find that only
-    /// when it has moved.
+    /// The entry that was `read`, or a newer finished one of the table: it has returned with this node, and
+    /// reads find it only when it has moved. So it may be deleted, but not shown.
     pub fn or_newer(&self, key: Key<'_>, read: Option<Entry>) -> Option<Entry> {
         let version = read.as_ref().map_or(0, |entry| entry.version);
         let own = self.table.look_up(key);

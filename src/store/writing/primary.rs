@@ -219,7 +219,7 @@ impl Primary {
         for (begun, held) in begun.into_iter().zip(held) {
             match held {
                 Some(held) => {
-                    latest.push(self.storage.or_newer(begun.0.key, held));
+                    latest.push(held);
                     readable.push(begun);
                 }
                 None => self.view.return_ticket(begun.1),
@@ -233,7 +233,7 @@ impl Primary {
     fn prepare_key(
         &self,
         (mut locked, ticket): Begun<'_>,
-        before: Option<Entry>,
+        mut before: Option<Entry>,
         batch: &mut Batch<'_>,
     ) -> Option<Execution> {
         let requests = batch.requests;
@@ -255,6 +255,9 @@ impl Primary {
             return None;
         }
         let chosen = || locked.indexes.iter().map(|index| &requests[*index]);
+        if chosen().all(|request| request.value.is_none() && request.condition.is_none()) {
+            before = self.storage.or_newer(locked.key, before);
+        }
         let read = before.as_ref().map_or(0, |entry| entry.version);
         let mut writes = self.assign_versions(&locked, ticket, before, batch);
         // A write with a condition is alone.

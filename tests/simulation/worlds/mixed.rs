@@ -35,12 +35,12 @@ enum Event {
 }
 
 const EVENTS: [Event; 12] = [
+    Event::OursLeave(usize::MAX),
     Event::OursJoin(1),
     Event::OursJoin(2),
     Event::OriginalsJoin(1),
     Event::OriginalsJoin(2),
     Event::OursLeave(1),
-    Event::OursLeave(usize::MAX),
     Event::OriginalsLeave(1),
     Event::OriginalsLeave(usize::MAX),
     Event::OursIsKilled,

@@ -7,7 +7,7 @@ use crate::cluster::{call, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Rejects};
 use crate::kernel::{self, Trap, eventually, ms, sleep};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 
 /// What the locks guard that tell which version of a key is being written.
@@ -84,7 +84,7 @@ fn a_tombstone_of_a_long_split_stays_until_the_store_knows_who_has_returned() {
 
 #[test]
 fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
-    simulate(2, || {
+    simulate_seeds(6, |seed| {
         let (mut scene, [joins, dies, before, slow]) = Scene::before_join("");
         scene.delete(dies);
         scene.write_neighbor(dies);
@@ -95,6 +95,9 @@ fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
         while next_call("replicate").0 != before {}
         let rounds = Trap::set(before, "stalled writes", PENDING);
         rounds.catch();
+        if seed % 2 == 0 {
+            scene.interrupt(before);
+        }
         scene.spoil(
             &[joins, before],
             &[joins, before],
@@ -106,6 +109,7 @@ fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
         scene.begin(&[joins], Judge::put);
         sleep(ms(2_000));
         drop(rounds);
+        assert!(seed % 2 == 1 || scene.wait_for_end(before) == 0);
         scene.finish();
     });
 }

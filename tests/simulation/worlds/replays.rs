@@ -64,7 +64,7 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
 
 #[test]
 fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
-    simulate(2, || {
+    simulate_seeds(4, |seed| {
         let (scene, hosts @ [_, next, has_it, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         scene.stop(has_it);
@@ -74,7 +74,19 @@ fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
             .swap(&client(next), &scene.key, Some(&before))
             .unwrap();
         scene.heal();
+        let mover = kernel::Trap::set(has_it, "mover", "::Rebalance");
+        let replay = kernel::Trap::set(has_it, "stalled", "pool::Connections");
         scene.resume(has_it);
+        if seed % 2 == 1 {
+            // The copy of a further write arrives before any page.
+            sleep(ms(1_000));
+            let read = scene.judge.read(&client(next), &scene.key).unwrap();
+            scene
+                .judge
+                .swap(&client(next), &scene.key, Some(&read))
+                .unwrap();
+        }
+        drop((mover, replay));
         scene.settle();
         kernel::resume(writer);
         scene.finish();

@@ -151,7 +151,9 @@ fn the_larger_side_serves_within_five_seconds() {
         cluster.split(smaller, any_cut());
         assert_serve(larger, FAILOVER);
         sleep(ms(4_000));
+        let began = now();
         assert_waits(1, nodes);
+        assert!(now() - began < ms(2_000), "a refusal needs no wait");
         heal_and_finish(&cluster, workload);
     });
 }
