@@ -161,11 +161,6 @@ impl Hosts {
         });
     }
 
-    /// Removes all faults from one host to another one.
-    pub fn heal_one_way(&self, from: usize, to: usize) {
-        self.change(&[from], &[to], Link::heal);
-    }
-
     /// Removes all faults between two hosts.
     pub fn heal(&self, one: usize, other: usize) {
         self.change_both_ways(&[one], &[other], Link::heal);

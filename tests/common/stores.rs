@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient, Write, WriteResult};
-use thrifty_p2p::error::Error;
+use thrifty_p2p::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::{Dialer, call};
 use thrifty_p2p::status::store::StoreStatus;
@@ -167,30 +166,4 @@ pub fn settle<'a>(nodes: impl IntoIterator<Item = &'a NodeProcess>) -> Duration 
 /// What the node at `location` reports. None if it does not reply.
 pub fn stats(location: &Location) -> Option<NodeStats> {
     call(StoreSyncClient::new, location, |peer| peer.stats(true)).ok()
-}
-
-/// Writes these pairs in one call to the node at `location`, which forwards each to its primary. A
-/// pair without a value is a deletion. Returns whether each key had a value before.
-pub fn write_in_one_call(
-    location: &Location,
-    pairs: &[(&[u8], Option<&[u8]>)],
-) -> Result<Vec<bool>, Error> {
-    let write = |(key, value): &(&[u8], Option<&[u8]>)| {
-        Write::new(
-            key.to_vec(),
-            value.map(<[u8]>::to_vec),
-            None,
-            false,
-            None,
-            None,
-            None,
-            None,
-        )
-    };
-    let writes = || pairs.iter().map(write).collect();
-    let results = call(StoreSyncClient::new, location, |node| {
-        node.write_many(writes())
-    })?;
-    let existed = |result: &WriteResult| result.existed == Some(true);
-    Ok(results.iter().map(existed).collect())
 }

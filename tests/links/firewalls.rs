@@ -45,10 +45,12 @@ fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is
         thread::sleep(SPLIT);
         eventually("the larger side serves", SOON, || serves(&nodes[4]));
         for node in &nodes[..2] {
-            assert!(!serves(node), "{reject:?}: the smaller side serves");
+            let why = client(node).put(b"probe", b"").unwrap_err().to_string();
+            assert!(why.contains("does not reach more than half"), "{why}");
             let (_, last) = verdict(node);
             let told = "split: 3 of 5 members out of reach";
             assert!(last.starts_with(told), "{reject:?}: {last}");
+            assert!(last.ends_with("; this side does not serve"), "{last}");
         }
         hosts.heal_all();
         settle(&nodes);

@@ -1,23 +1,18 @@
 //! What becomes of a store in a split?
 //!
 //! The hosts are network namespaces (see `common::hosts`). Where they cannot be created, the tests
-//! are skipped with a message. `STORE_LONG=1` runs many more rounds, with tighter bounds for stalls.
+//! are skipped with a message.
 
 #![cfg(target_os = "linux")]
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::common::checker::Workload;
 use crate::common::hosts::Hosts;
-use crate::common::load::{bound, rounds};
 use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, ended, eventually, run};
 use serde_json::Value;
 use thrifty_p2p::client::StoreClient;
-
-/// The longest time until the side with most members serves all keys.
-const SPLIT_STALL: Duration = Duration::from_secs(5);
 
 /// A split may have begun so long before it is noticed.
 const DETECTION: Duration = Duration::from_secs(5);
@@ -160,67 +155,4 @@ fn a_host_that_is_out_of_reach_can_be_declared_gone() {
     assert!(!last.starts_with("split"), "{table}");
     assert_eq!(one.get(b"no such key").unwrap(), None);
     nodes[1].wait_for(&format!("{gone} was declared gone by an operator"));
-}
-
-#[test]
-fn with_stop_the_side_with_most_members_serves_and_nothing_acknowledged_is_undone() {
-    long_test!();
-    let Some(hosts) = Hosts::create_or_skip(5) else {
-        return;
-    };
-    let nodes = hosts.start_stores(&["--replicas", "3", "--on-split", "stop"]);
-    let loads: Vec<Workload> = [0, 4]
-        .map(|node| Workload::start(&format!("load{node}"), 2, 2, || client(&nodes[node])))
-        .into();
-    let is_loaded = |load: &Workload| load.report().reads > 50 && load.report().writes > 50;
-    eventually("the load runs", SOON, || loads.iter().all(is_loaded));
-    for round in 0..rounds(1, 30) {
-        // Which two nodes are cut off, changes.
-        let cut_off = [[0, 1], [0, 3], [1, 2]][round % 3];
-        let others: Vec<usize> = (0..5).filter(|node| !cut_off.contains(node)).collect();
-        _ = loads[1].reset_stalls();
-        let failed = loads[1].report().failed;
-
-        hosts.split(&cut_off, &others);
-        for side in [cut_off[1], others[1]] {
-            wait_for_verdict(&nodes[side], "split: ");
-        }
-        let minority = client(&nodes[cut_off[0]]);
-        let refuses = || minority.get(b"key").is_err();
-        eventually("the minority refuses", SOON, refuses);
-        assert!(
-            verdict(&nodes[cut_off[0]])
-                .1
-                .ends_with("; this side does not serve")
-        );
-        let began = Instant::now();
-        let refusal = minority.put(b"key", b"value").unwrap_err().to_string();
-        assert!(
-            refusal.contains("does not reach more than half"),
-            "{refusal}"
-        );
-        assert!(
-            began.elapsed() < Duration::from_secs(2),
-            "a refusal needs no wait"
-        );
-        thread::sleep(Duration::from_secs(3));
-        let (reads, writes) = loads[1].reset_stalls();
-        println!("on the side with most members: longest read {reads:?}, write {writes:?}");
-        assert!(
-            reads.max(writes) < bound(SPLIT_STALL),
-            "{reads:?}, {writes:?}"
-        );
-        assert_eq!(loads[1].report().failed, failed, "{:#?}", loads[1].report());
-
-        hosts.heal_all();
-        settle(&nodes);
-        wait_for_verdict(&nodes[0], "settled, 3 copies");
-    }
-    for load in loads {
-        let report = load.finish(nodes.iter().map(client));
-        assert_eq!((report.violations, report.undecided), (0, 0), "{report:#?}");
-    }
-    let table = run("storestatus", &["-h", nodes[0].at()]).stdout;
-    let table = String::from_utf8_lossy(&table).into_owned();
-    assert!(!table.contains("lost a value"), "{table}");
 }

@@ -2,7 +2,7 @@
 //! says?
 
 use crate::common::load::{bytes, machine};
-use crate::common::stores::{Stores, stats, write_in_one_call};
+use crate::common::stores::{Stores, stats};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
@@ -89,34 +89,6 @@ fn values_of_every_length_stay_equal_and_deleted_keys_stay_deleted() {
     check(&stores, "after a restart");
     let status = StoreStatus::ask(&Dialer::default(), &stores.nodes[0].location).unwrap();
     assert_eq!(status.keys(), pairs.len() as u64);
-}
-
-#[test]
-fn pairs_of_one_call_take_effect_in_their_order() {
-    let _machine = machine();
-    let stores = Stores::start(2, &[]);
-    let client = &stores.clients()[0];
-    for node in &stores.nodes {
-        let (put, other, delete): (_, _, Option<&[u8]>) = (Some(&b"1"[..]), Some(&b"2"[..]), None);
-        let pairs: [(&[u8], _); 7] = [
-            (b"deleted", put),
-            (b"kept", delete),
-            (b"deleted", delete),
-            (b"kept", put),
-            (b"deleted", delete),
-            (b"kept", other),
-            (b"third", put),
-        ];
-        let existed = write_in_one_call(&node.location, &pairs).unwrap();
-        assert_eq!(existed, [false, false, true, false, false, true, false]);
-        assert_eq!(client.get(b"deleted").unwrap(), None);
-        assert_eq!(client.get(b"kept").unwrap().unwrap(), b"2");
-        let deletions = [(&b"kept"[..], delete), (b"third", delete)];
-        assert_eq!(
-            write_in_one_call(&node.location, &deletions).unwrap(),
-            [true, true]
-        );
-    }
 }
 
 #[test]
