@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use console::Term;
 use nix::poll::{PollFd, PollFlags, poll};
-use nix::sys::termios::{FlowArg, LocalFlags, SetArg, tcflow, tcgetattr, tcsetattr};
+use nix::sys::termios::{InputFlags, LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use super::{Undo, print_parts, undo_at_end};
 use crate::error::Error;
@@ -58,12 +58,12 @@ impl Terminal {
         let mut raw = before.clone();
         // Without ISIG, ctrl-C is a byte too, so that the terminal is restored.
         raw.local_flags &= !(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
+        // Otherwise writing blocks after ctrl-S, and the program cannot end.
+        raw.input_flags &= !InputFlags::IXON;
         tcsetattr(&stdin, SetArg::TCSANOW, &raw).ok()?;
         let undo = undo_at_end(move || {
             // Neither fails unless the terminal is gone.
             let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &before);
-            // Otherwise writing blocks after ctrl-S.
-            let _ = tcflow(io::stdout(), FlowArg::TCOON);
             let _ = print_parts(&[LEAVE]);
         });
         print_parts(&[ENTER]).ok()?;
