@@ -17,6 +17,7 @@ use serde_json::Value;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::call;
+use thrifty_p2p::rpc::limits::http_limits;
 
 fn store_status(node: &NodeProcess) -> Value {
     let output = run("storestatus", &["-h", node.at(), "--json"]);
@@ -317,6 +318,7 @@ fn without_a_certificate_of_the_network_nothing_is_shown_under_tls() {
         &with(&["--bootstrap", "--http", "0"], &options),
     );
     let at = http_of(&node);
+    assert!(node.says(&format!("https://{at}/ shows this node")));
     assert!(send(&at, b"GET /livez HTTP/1.1\r\n\r\n").is_none());
     let mut client = Command::new("openssl");
     client.args([
@@ -394,6 +396,17 @@ fn clients_that_open_fill_stall_and_corrupt_connections_do_not_stop_the_node() {
     assert_eq!(client.get(b"a").unwrap().as_deref(), Some(&b"apple"[..]));
     assert_eq!(get(&at, "/readyz").status, 200);
     assert!(!node.says("panicked"));
+}
+
+#[test]
+fn a_connection_without_a_first_request_is_closed_before_the_idle_timeout() {
+    long_test!();
+    let node = NodeProcess::start("location", &[&["--bootstrap"], &HTTP[..]].concat());
+    let mut silent = TcpStream::connect(http_of(&node)).unwrap();
+    let limits = http_limits();
+    let between = (limits.first_call_timeout + limits.idle_timeout) / 2;
+    silent.set_read_timeout(Some(between)).unwrap();
+    assert_eq!(silent.read(&mut [0]).expect("the node closes it"), 0);
 }
 
 /// Numbers that look random, the same in each run.

@@ -9,7 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::{NodeProcess, ended, program, run, run_with_input};
+use crate::common::{NodeProcess, SOON, ended, program, run, run_with_input};
+use crate::shell::Shell;
+use clap::{Args, FromArgMatches};
+use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::hash_ring::point;
 
 const PROGRAMS: [&str; 14] = [
@@ -244,6 +247,52 @@ fn a_program_without_a_result_in_time_exits_with_4() {
         "{:?}",
         began.elapsed()
     );
+}
+
+#[test]
+fn the_timeout_ends_a_program_that_waits_for_its_input() {
+    let shell = &Shell::new();
+    // Reading the first blocks, because `<>` makes the program a writer too. Opening the second blocks.
+    shell.run(0, "mkfifo silent unopened");
+    thread::scope(|scope| {
+        for command in [
+            "storeput --stdin a <>silent",
+            "storeget --keys-from - <>silent",
+            "storedel --keys-from - <>silent",
+            "storeload <>silent",
+            "storeload unopened",
+        ] {
+            let line = format!("timeout {} {command} --timeout 1", SOON.as_secs());
+            scope.spawn(move || shell.says(4, &line, "not done after 1s"));
+        }
+    });
+}
+
+#[test]
+fn storestatus_waits_until_its_timeout_for_a_name_that_does_not_resolve() {
+    long_test!();
+    // A name with an empty label fails without a query. Without `--wait` it is tried for 3 s.
+    let arguments = ["-h", "peer..invalid", "--wait", "--timeout", "5"];
+    let (code, stderr) = ended(&run("storestatus", &arguments));
+    assert_eq!(code, Some(4), "{stderr}");
+    assert!(stderr.contains("not done after 5s"), "{stderr}");
+}
+
+#[test]
+fn a_traced_value_is_printed_although_nobody_reads_stderr() {
+    // The only reader of the pipe is closed before the program starts.
+    let line = "storeput a apple; mkfifo pipe; storeget --trace a 3<>pipe 2>pipe 3<&-";
+    assert_eq!(Shell::new().run(0, line).0, "apple\n");
+}
+
+#[test]
+fn the_peer_is_only_once_among_the_nodes_that_a_program_tries() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let command = ClientOptions::augment_args(clap::Command::new("client")).disable_help_flag(true);
+    let matches = command.try_get_matches_from(["client", "-h", node.at()]);
+    let options = ClientOptions::from_arg_matches(&matches.unwrap()).unwrap();
+    let (_, nodes) = options.store_nodes().unwrap();
+    assert_eq!(nodes, std::slice::from_ref(&node.location));
 }
 
 /// Passes connections on to a node. The first reply to a write is lost with its connection.

@@ -189,6 +189,12 @@ fn a_load_that_is_interrupted_says_how_far_it_came() {
 }
 
 #[test]
+fn a_dump_keeps_the_permissions_of_the_file_that_it_replaces() {
+    let line = "umask 022; touch d; chmod 600 d; storeput a 1; storedump d; cat d; stat -c %a d";
+    assert_eq!(Shell::new().run(0, line).0, "a\t1\n600\n");
+}
+
+#[test]
 fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
     let shell = Shell::new();
     let probe = "mkdir d; touch outer d/inner; unshare -m mount --bind outer d/inner || echo no";

@@ -65,6 +65,12 @@ fn a_directory_that_is_not_this_nodes_to_use_is_left_as_it_is() {
     fs::write(&state, text.replace("\"replicas\": 3", "\"replicas\": 1")).unwrap();
     let why = refused(&data, &[]);
     assert!(why.contains("node.json is damaged"), "{why}");
+    // The file is not read without the lock, whose holder may still replace it.
+    let lock = fs::File::open(data.join("lock")).unwrap();
+    lock.try_lock().unwrap();
+    let why = refused(&data, &[]);
+    assert!(why.contains("is in use by another process"), "{why}");
+    lock.unlock().unwrap();
     fs::write(&state, text).unwrap();
     stores.spawn(0, &[]);
     assert_eq!(value(&stores.client(0), "key").as_deref(), Some("value"));
