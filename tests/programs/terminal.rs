@@ -100,6 +100,15 @@ fn a_watched_status_is_redrawn_until_q_and_the_terminal_is_as_before() {
 }
 
 #[test]
+fn q_ends_a_watched_status_after_ctrl_s() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let mut shown = OnTerminal::start("storestatus", &["-h", node.at(), "--watch"]);
+    shown.wait_for("q ends");
+    shown.keyboard.write_all(b"\x13q").unwrap();
+    assert!(shown.ends());
+}
+
+#[test]
 fn without_a_terminal_a_watched_status_is_a_line_a_second_until_nobody_reads() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let mut child = Command::new(program("storestatus"))
