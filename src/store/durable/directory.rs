@@ -101,11 +101,6 @@ impl Directory {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false);
         let lock = options.open(path.join("lock")).map_err(failed)?;
-        let [used_at, skew] = [0, 8].map(|at| {
-            let mut number = [0; 8];
-            lock.read_exact_at(&mut number, at)
-                .map(|()| i64::from_be_bytes(number))
-        });
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
                 let why = format!("the data directory {shown} is in use by another process");
@@ -114,6 +109,11 @@ impl Directory {
             Err(TryLockError::Error(e)) => return Err(failed(e)),
             Ok(()) => (),
         }
+        let [used_at, skew] = [0, 8].map(|at| {
+            let mut number = [0; 8];
+            lock.read_exact_at(&mut number, at)
+                .map(|()| i64::from_be_bytes(number))
+        });
         let stored = match fs::read(path.join(STATE)) {
             Ok(bytes) => Some(read_state(&bytes).map_err(|why| {
                 let file = path.join(STATE);
