@@ -428,7 +428,7 @@ fn a_node_whose_peer_cannot_be_called_exits_with_3() {
     let unused = format!("127.0.0.1:{}", free_port());
     for (peer, expected) in [
         (unused, "nothing listens at"),
-        ("no.such.host.invalid:9900".into(), "does not resolve"),
+        ("no-such-host..invalid:9900".into(), "does not resolve"),
     ] {
         let output = run("location", &["--port", "0", "--host", &peer]);
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
