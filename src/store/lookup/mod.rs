@@ -229,18 +229,16 @@ impl Lookup {
     }
 
     /// Reads the table, when the write of what it has is finished. None if that takes too long,
-    /// or if a missing key may have been dropped meanwhile, because `is_entitled` is false
-    /// afterwards.
+    /// or if `is_entitled` is false afterwards: the key may have been dropped meanwhile, or an undo missed.
     fn read_local(&self, key: Key<'_>, is_entitled: impl Fn() -> bool) -> Option<Option<Entry>> {
         loop {
             match self.storage.table.look_up(key) {
-                None => return is_entitled().then_some(None),
-                Some(held) if held.is_finished => return Some(Some(held.entry)),
-                Some(held) => {
+                Some(held) if !held.is_finished => {
                     if !self.wait_for_write(key, held.entry.version) {
                         return None;
                     }
                 }
+                held => return is_entitled().then(|| held.map(|held| held.entry)),
             }
         }
     }

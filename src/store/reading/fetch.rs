@@ -61,10 +61,13 @@ impl Fetcher {
         }
     }
 
-    /// The entry of a key that is read here, if its write is finished and it does not expire. Never blocks.
+    /// The entry of a key that is still read here, if its write is finished and it does not expire. Never blocks.
     pub fn lasting_entry(&self, key: Key<'_>) -> Option<Entry> {
         let held = self.storage.table.look_up(key);
         let held = held.filter(|held| held.is_finished && held.entry.expires_at().is_none())?;
+        if self.view.read_route(key) != ReadRoute::Local {
+            return None;
+        }
         log_found(key.bytes, Some(&held.entry));
         Some(held.entry)
     }

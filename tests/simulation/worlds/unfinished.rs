@@ -153,3 +153,30 @@ fn an_undo_is_remembered_by_an_owner_that_has_a_later_write() {
         assert!(!are_acknowledged(next, &writes));
     });
 }
+
+#[test]
+fn a_reader_that_was_preempted_does_not_show_a_write_whose_undo_its_node_has_missed() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [joins, hangs, full]) = Scene::before_join("--data");
+        let reader = kernel::Trap::set(hangs, "connection", "Row");
+        scene.begin(&[hangs], move |_, _, key| {
+            let read = call(hangs, |node| match seed % 2 {
+                0 => node.fetch(key.into()),
+                _ => Ok(node.fetch_many(vec![key.into()])?.remove(0)),
+            });
+            assert_ne!(read.unwrap().value.unwrap(), b"99");
+        });
+        reader.catch();
+        scene.start(joins);
+        scene.settle();
+        begin_refused(&scene, joins, full);
+        scene.spoil(&[joins], &[hangs], NO_COPIES);
+        scene.spoil(&[hangs], &[joins, full], NO_PULLS);
+        scene.stop(hangs);
+        sleep(ms(4_500));
+        scene.resume(hangs);
+        sleep(ms(1_000));
+        drop(reader);
+        scene.wait_for_calls();
+    });
+}
