@@ -102,7 +102,7 @@ pub struct Membership {
     /// Members that are DOWN and may be running, each with the time since when: there is no proof
     /// that their processes have ended (see `failure_detector`).
     out_of_reach: BTreeMap<Location, Duration>,
-    /// The last incarnations of members that were just declared gone, and until when they are ignored.
+    /// The last incarnations of members that were declared gone, and until when gossip leaves them out.
     declared_gone: BTreeMap<Location, (i64, Duration)>,
     /// They are not forgotten without proof.
     keeps_out_of_reach: bool,

@@ -8,7 +8,7 @@ use crate::simulator;
 use crate::simulator::{Id, Simulator, location, record};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::{
-    Config, Failure, Gossip, Member, Membership, Now, Reply, Status, Tags,
+    Config, Failure, Gossip, Member, Membership, Now, Reply, Request, Status, Tags,
 };
 
 const fn millis(millis: u64) -> Duration {
@@ -229,7 +229,12 @@ fn a_member_is_silent_until_one_node_has_proof_that_its_process_has_ended() {
     }
     let mut node = simulator.node(0).unwrap().clone();
     assert!(!node.declare_gone(simulator.now(0), &location(2)));
-    assert_eq!(node.status_of(&location(2)), None, "no probe tells of it");
+    simulator.run(seconds(1));
+    let probes = node.tick(simulator.now(0));
+    assert!(!probes.is_empty());
+    for probe in probes.iter().filter(|probe| probe.peer != location(2)) {
+        assert!(matches!(&probe.request, Request::Exchange(it) if it.ended.is_empty()));
+    }
 }
 
 #[test]

@@ -87,13 +87,21 @@ impl Membership {
         is_down && !self.out_of_reach.contains_key(&member.location)
     }
 
-    /// A random member that has ended. Each probe tells of one: a rumor can miss a node, and no digest
-    /// shows that a node lacks a proof.
+    /// A random member that has ended and was not declared gone. Each probe tells of one: a rumor can miss a
+    /// node, and no digest shows that a node lacks a proof.
     fn sample_ended(&mut self) -> Option<Location> {
         if self.table.tombstones() == 0 {
             return None;
         }
-        let ended = self.table.iter().filter(|member| self.has_ended(member));
+        let is_new = |it: &Member| {
+            self.declared_gone
+                .get(&it.location)
+                .is_none_or(|(last, _)| it.incarnation > *last)
+        };
+        let ended = self
+            .table
+            .iter()
+            .filter(|it| self.has_ended(it) && is_new(it));
         let ended: Vec<&Member> = ended.collect();
         Some(self.rng.choose(&ended)?.location.clone())
     }

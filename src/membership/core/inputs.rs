@@ -9,7 +9,7 @@ use crate::membership::action::{Action, Call, Failure, Outcome, Purpose, Reply, 
 use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::gossip::Gossip;
-use crate::membership::member::{Member, Status};
+use crate::membership::member::Status;
 
 /// How long it takes at most until all nodes are told that a member is gone. Until then they gossip its record.
 const DECLARING_TIME: Duration = Duration::from_secs(60);
@@ -153,13 +153,18 @@ impl Membership {
     pub fn declare_gone(&mut self, now: Now, location: &Location) -> bool {
         self.advance_to(now);
         let is_out_of_reach = self.out_of_reach.contains_key(location);
-        // Also one that has ended: probes would give it to older nodes, which ignore the proof.
-        let is_down = |member: &&Member| is_out_of_reach || self.has_ended(member);
-        if let Some(member) = self.table.get(location).filter(is_down) {
+        if is_out_of_reach && let Some(member) = self.table.get(location) {
             let ignored = (member.incarnation, now.monotonic + DECLARING_TIME);
             self.declared_gone.insert(location.clone(), ignored);
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
+        } else if let Some(member) = self.table.get(location).filter(|it| self.has_ended(it)) {
+            // Probes would give it back to older nodes, which ignore the proof.
+            let untold = (
+                member.incarnation,
+                now.monotonic + self.config.down_retention,
+            );
+            self.declared_gone.insert(location.clone(), untold);
         }
         is_out_of_reach
     }

@@ -98,7 +98,7 @@ impl StoreStatus {
         let nodes: Vec<Location> = ring(dialer, peer)?.nodes().cloned().collect();
         let deadline = Instant::now() + SUSPICION_TIMEOUT;
         for node in nodes.iter().filter(|_| !nodes.contains(gone)) {
-            while ring(dialer, node).is_ok_and(|ring| ring.contains(gone)) {
+            while ring(dialer, node)?.contains(gone) {
                 if Instant::now() >= deadline {
                     return Err(Error::Usage(format!(
                         "{gone} is not out of reach of {node}"

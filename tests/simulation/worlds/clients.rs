@@ -58,7 +58,11 @@ fn declaring_a_member_gone_names_a_node_that_does_not_answer() {
         let cluster = Cluster::of(3, "");
         cluster.cut_power(3);
         cluster.settle();
-        cluster.spoil(&[kernel::host()], &[2], Rejects);
+        cluster.spoil(
+            &[kernel::host()],
+            &[2],
+            DelaysCalls("declare_gone", ms(60_000)),
+        );
         let told = StoreStatus::declare_gone(&Dialer::default(), &location(1), &location(3));
         assert!(
             told.unwrap_err()
