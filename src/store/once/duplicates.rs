@@ -153,7 +153,7 @@ impl Outcomes {
     /// May what is known of a write come from an owner that has missed its undo? That follows with the key.
     fn may_be_undone(&self, key: Key<'_>, request: &WriteRequest) -> bool {
         let me = writer_of(self.view.routing().me().writer_id().into());
-        matches!(self.recall(request), Recall::Known(it) if writer_of(it.version) != me)
+        !matches!(self.recall(request), Recall::Known(it) if writer_of(it.version) == me)
             && !self.knows_writes(key)
     }
 

@@ -101,6 +101,8 @@ struct Record {
     recall: Recall,
     /// The point of the key. 0 for a write that another node has asked for.
     point: u32,
+    /// Another node has told the same of a finished write.
+    is_confirmed: bool,
 }
 
 impl RecentWrites {
@@ -138,6 +140,9 @@ impl RecentWrites {
             let learned = (Recall::Known(write.outcome), write.point);
             shard.record(write.id, learned, at, now_ms);
         }
+        if let Some(record) = shard.known.get_mut(&write.id) {
+            record.is_confirmed |= record.recall == Recall::Known(write.outcome);
+        }
     }
 
     /// What became of the writes of keys at the points that are `wanted`, if another attempt of them may
@@ -172,7 +177,7 @@ impl RecentWrites {
         shard.forget_if(id, Recall::Running);
     }
 
-    /// The attempt with that outcome has had no effect, and never will.
+    /// The attempt with that outcome may have had no effect, unless it was [learned](RecentWrites::learn).
     pub fn forget(&self, id: WriteId, outcome: WriteOutcome) {
         self.shard(id).forget_if(id, Recall::Known(outcome));
     }
@@ -243,13 +248,19 @@ impl Shard {
             self.taken += 1;
             self.known.remove(&oldest);
         }
-        if self.known.insert(id, Record { recall, point }).is_none() {
+        let record = Record {
+            recall,
+            point,
+            is_confirmed: false,
+        };
+        if self.known.insert(id, record).is_none() {
             self.order.push_back((at, id));
         }
     }
 
     fn forget_if(&mut self, id: WriteId, recall: Recall) {
-        if self.known.get(&id).map(|known| known.recall) == Some(recall) {
+        let is_meant = |known: &Record| known.recall == recall && !known.is_confirmed;
+        if self.known.get(&id).is_some_and(is_meant) {
             self.known.remove(&id);
         }
     }
@@ -261,7 +272,7 @@ impl Shard {
         let ids = self.order.iter().skip(start).take(LOCKED_SCAN);
         let count = ids.len();
         let write = |(at, id): &(u64, WriteId)| {
-            let Record { recall, point } = *self.known.get(id)?;
+            let Record { recall, point, .. } = *self.known.get(id)?;
             let age_ms = now_ms.saturating_sub(*at);
             match recall {
                 Recall::Known(outcome) if age_ms < ATTEMPT_LIFETIME_MS => Some(RecentWrite {

@@ -53,8 +53,9 @@ impl Outcomes {
         version: i64,
     ) -> Option<Skipped> {
         let routing = self.view.routing();
-        let has_gap = written_at(held) < routing.me().generation
-            && !routing.is_settled()
+        let started = || self.view.node.time() - self.view.clock_ms() as i64;
+        let has_gap = !routing.is_settled()
+            && (started()..routing.me().generation).contains(&written_at(held))
             && !routing.holds(key);
         Skipped::between(key, if has_gap { Some(0) } else { replaces }, held, version)
     }

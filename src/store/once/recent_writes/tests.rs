@@ -105,3 +105,15 @@ fn a_full_memory_says_that_it_may_have_forgotten() {
     let later = recent.recall(id(0), 1_001);
     assert_eq!(later, Recall::Unknown, "it is not one of them");
 }
+
+#[test]
+fn what_another_node_has_confirmed_is_not_forgotten() {
+    let ([own, other], id) = (<[RecentWrites; 2]>::default(), WriteIds::default().next());
+    own.record(id, POINT, outcome(7), 0);
+    other.record(id, POINT, outcome(7), 0);
+    own.learn(&other.page(0, 0, |_| true).writes[0], 0);
+    for (node, left) in [(own, Recall::Known(outcome(7))), (other, Recall::Unknown)] {
+        node.forget(id, outcome(7));
+        assert_eq!(node.recall(id, 0), left);
+    }
+}
