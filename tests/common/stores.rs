@@ -28,12 +28,11 @@ pub struct Stores {
 impl Stores {
     /// Starts `size` nodes with these options, and waits until the store is settled.
     pub fn start(size: usize, options: &[&str]) -> Stores {
-        Stores::start_in_zones(size, None, options)
+        Stores::start_in_zone(size, None, options)
     }
 
-    /// The same, in so many zones in turn.
-    pub fn start_in_zones(size: usize, zones: Option<usize>, options: &[&str]) -> Stores {
-        let zone = |index: usize| zones.map(|zones| index % zones);
+    /// The same, in a zone.
+    pub fn start_in_zone(size: usize, zone: Option<usize>, options: &[&str]) -> Stores {
         let mut stores = Stores {
             nodes: Vec::new(),
             callable: Nodes::default(),
@@ -42,11 +41,11 @@ impl Stores {
         let port = free_port().to_string();
         stores
             .nodes
-            .push(stores.spawn_with(zone(0), &["--port", &port, "--bootstrap"]));
+            .push(stores.spawn_with(zone, &["--port", &port, "--bootstrap"]));
         stores.nodes[0].wait_until_it_serves();
         let first = stores.nodes[0].at().to_owned();
-        for index in 1..size {
-            let node = stores.spawn_in(zone(index), "0", &first);
+        for _ in 1..size {
+            let node = stores.spawn_in(zone, "0", &first);
             stores.nodes.push(node);
         }
         stores
@@ -116,11 +115,6 @@ impl Stores {
     pub fn kill_two(&mut self, first: usize, second: usize) -> Vec<NodeProcess> {
         let mut killed = vec![self.nodes.remove(first)];
         killed.push(self.nodes.remove(second % self.nodes.len()));
-        self.kill_all(killed)
-    }
-
-    /// Kills these nodes at once, which were taken out of the others.
-    pub fn kill_all(&self, mut killed: Vec<NodeProcess>) -> Vec<NodeProcess> {
         killed
             .iter()
             .for_each(|node| self.callable.expect_exit(&node.location));

@@ -1,8 +1,9 @@
-//! What conditional writes are told, alone and in a batch.
+//! What conditional writes are told, alone and in a batch, and when values expire.
 
 use thrifty_p2p::client::Conditional;
 use thrifty_p2p::client::Conditional::{Differs, Written};
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::diststore::Write;
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client, location, stats};
@@ -48,8 +49,14 @@ fn each_write_of_a_batch_depends_on_those_before_it_and_is_told_the_same_again()
             assert!(told[0].version == told[1].version && told[2].version == told[3].version);
             assert!(client(host).delete(b"key").unwrap());
             assert_eq!(attempt(host % 3 + 1, [writes[1].clone()]), told[1..2]);
-            let plain = [(4, None), (5, Some(&b"d"[..])), (6, None), (7, None)];
-            let told = attempt(host, plain.map(|it| write(first + it.0, "key", it.1, None)));
+            let plain = [None, Some(&b"d"[..]), None, None];
+            let told = attempt(
+                host,
+                plain.map(|it| Write {
+                    id: None,
+                    ..write(0, "key", it, None)
+                }),
+            );
             assert_eq!(
                 told.map(|it| it.existed.unwrap()),
                 [false, false, true, false]

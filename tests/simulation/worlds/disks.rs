@@ -5,7 +5,7 @@ use std::fs;
 use md5::{Digest, Md5};
 use serde_json::{Map, Value};
 
-use crate::cluster::{Cluster, client, stats};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::disk::Health;
 use crate::judge::Judge;
 use crate::kernel::{eventually, ms, sleep};
@@ -201,8 +201,10 @@ fn a_network_starts_again_from_its_disks_at_other_addresses() {
         hosts.into_iter().for_each(|host| scene.kill(host));
         for host in hosts {
             scene.move_disk(host, host + 3);
-            scene.start(host + 3);
+            scene.start_with(host + 3, &format!("-h {}", location(4)));
         }
+        scene.settle();
+        assert_eq!(scene.running(), [4, 5, 6]);
         scene.finish();
     });
 }
@@ -218,7 +220,7 @@ fn of_two_nodes_only_the_one_that_ended_last_serves_alone() {
         end(&scene, last);
         scene.start_with(first, "");
         sleep(ms(5_000));
-        assert!(has_logged(first, "waits for more of its members"));
+        assert!(has_logged(first, "waits for more of its members") && scene.read(first).is_none());
         scene.kill(first);
         scene.start_with(last, "");
         scene.finish();

@@ -1,4 +1,4 @@
-//! Dumps and loads.
+//! Dumps, listings and loads.
 
 use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::bulk::{dump, load};

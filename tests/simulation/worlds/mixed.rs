@@ -178,6 +178,9 @@ impl Mixed {
                     if !change(&expected, host, format!("load {}", round % 12)) {
                         return assert!(may_refuse, "a write is refused");
                     }
+                    _ = call(host, |node| {
+                        node.put(vec![round as u8 % 5], b"noise".into())
+                    });
                     sleep(up_to(1 + 2 * round));
                 }
             });

@@ -329,6 +329,7 @@ fn a_whole_zone_that_dies_loses_no_acknowledged_write() {
                 .for_each(|host| cluster.start_with(host, &line(host)));
             cluster.settle();
         }
+        assert_eq!(cluster.running(), [1, 2, 3, 4]);
         workload.finish(&cluster);
     });
 }

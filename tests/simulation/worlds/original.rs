@@ -314,13 +314,12 @@ fn two_of_ours_that_are_left_among_many_originals_stay_settled_and_serve() {
         (50..56).for_each(|host| _ = Original::start(host, Some(stays)));
         sleep(ms(3_000));
         scene.kill(dies);
-        sleep(ms(8_000));
+        let status = || StoreStatus::ask(&Dialer::default(), &location(stays)).unwrap();
+        assert!(eventually(ms(9_000), || status().nodes.len() == 8
+            && status().is_settled()));
         for _ in 0..16 {
-            let (began, status) = (
-                now(),
-                StoreStatus::ask(&Dialer::default(), &location(stays)),
-            );
-            assert!(status.unwrap().is_settled());
+            assert!(status().is_settled());
+            let began = now();
             assert!(scene.put(stays) && scene.read(stays).is_some() && now() - began < ms(500));
             sleep(ms(500));
         }

@@ -74,6 +74,7 @@ fn heal_and_finish(cluster: &Cluster, workload: Workload) {
     workload.rush();
     assert_serve(&cluster.running(), RECOVERY);
     workload.finish(cluster);
+    assert!(crate::story::hosts_that_logged("lost a value").is_empty());
 }
 
 /// One fault of 1 to 12 s, and a pause of 0.05 to 5 s. `meanwhile` is called in the fault.
@@ -149,6 +150,10 @@ fn the_larger_side_serves_within_five_seconds() {
         let (smaller, larger) = all.split_at((all.len() - 1) / 2);
         sleep(up_to(1_000));
         cluster.split(smaller, any_cut());
+        // Calls that begin with the split do not fail.
+        kernel::start(CLIENTS[0], move || {
+            (0..9).for_each(|key| _ = client(nodes).delete(&[key]).unwrap())
+        });
         assert_serve(larger, FAILOVER);
         sleep(ms(4_000));
         let began = now();
