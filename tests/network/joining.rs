@@ -95,7 +95,9 @@ fn a_node_that_has_not_joined_says_so_and_is_not_joined() {
     assert_eq!(status.status.code(), Some(1), "{}", text(&status));
     assert!(text(&status).contains("joining"), "{}", text(&status));
     let (code, stderr) = ended(&run("storeserver", &["-p", "0", "-h", &at(&port)]));
-    assert_eq!(code, Some(3), "{stderr}");
+    // The joiner gives up first, perhaps in the middle of a call.
+    let expected = if stderr.contains("was lost") { 4 } else { 3 };
+    assert_eq!(code, Some(expected), "{stderr}");
     assert!(!stderr.contains("Starting the server"), "{stderr}");
     drop(joiner);
 }
