@@ -10,6 +10,7 @@ use crate::bulk::progress::Progress;
 use crate::cli::{self, ClientOptions};
 use crate::error::Error;
 use crate::store::table::STRIPES;
+use crate::sys::sync_all;
 use clap::{Parser, ValueEnum};
 use log::warn;
 use nix::errno::Errno;
@@ -95,7 +96,7 @@ fn replace(
                 path.display()
             );
             dump(&mut file)?;
-            return file.sync_all().map_err(Error::Output);
+            return sync_all(&file).map_err(Error::Output);
         }
         created => created.map_err(failed)?,
     };
@@ -108,7 +109,7 @@ fn replace(
         file.set_permissions(last.permissions()).map_err(failed)?;
     }
     dump(&mut file)?;
-    file.sync_all().map_err(Error::Output)?;
+    sync_all(&file).map_err(Error::Output)?;
     match fs::rename(&name, &path) {
         Err(e) if is_forbidden(&e) => copy(name.as_ref(), &path).map_err(Error::Output),
         renamed => renamed.map_err(Error::Output),
@@ -126,5 +127,5 @@ fn is_forbidden(error: &io::Error) -> bool {
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let (mut from, mut to) = (File::open(from)?, File::create(to)?);
     io::copy(&mut from, &mut to)?;
-    to.sync_all()
+    sync_all(&to)
 }

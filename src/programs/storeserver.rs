@@ -91,16 +91,17 @@ pub fn main() -> ExitCode {
     cli::run(false, |options: Options| run(&options, Directory::open))
 }
 
-/// The program in a simulator, with that command line. `engine` keeps the rows of its directory.
+/// The program in a simulator, with that command line. An `engine` takes the place of the database.
 #[cfg(feature = "testing")]
 pub fn simulate(
     line: &str,
-    engine: std::sync::Arc<dyn crate::store::durable::engine::Engine>,
+    engine: Option<std::sync::Arc<dyn crate::store::durable::engine::Engine>>,
 ) -> Result<(), Error> {
-    run(
-        &Options::parse_from(line.split_whitespace()),
-        |path, sync, network| Directory::open_with(path, sync, network, |_, _| Ok(engine)),
-    )
+    let options = Options::parse_from(line.split_whitespace());
+    run(&options, |path, sync, network| match engine {
+        Some(engine) => Directory::open_with(path, sync, network, |_, _| Ok(engine)),
+        None => Directory::open(path, sync, network),
+    })
 }
 
 /// Runs the node until it has left.

@@ -1,5 +1,5 @@
 //! `sys`: what a node or a client takes from the system that it runs on: clocks, randomness, threads,
-//! locks and sockets.
+//! locks, sockets and syncs.
 //!
 //! In a release these are the types of the standard library and of parking_lot. With the feature
 //! `testing` they are wrappers (`simulated`) that call a simulator if the process has one. A thread
@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod clock;
+mod files;
 mod net;
 mod random;
 #[cfg(feature = "testing")]
@@ -17,6 +18,7 @@ mod wait;
 
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
+pub(crate) use files::{free_bytes, sync_all, sync_data, sync_directory};
 pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use random::random_bits;
 pub(crate) use wait::wait_while;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,17 +19,24 @@ use thrifty_p2p::rpc::dialer::{self, Dialer, Input, Output};
 use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::sys::simulated::process;
 
-use crate::disk::{Disk, Health};
 use crate::kernel::{
-    self, Host, Link, ProcessId, address_of, any, below, eventually, ms, sleep, up_to,
+    self, Disk, Health, Host, Link, ProcessId, address_of, any, below, eventually, ms, sleep, up_to,
 };
+use crate::rows::Rows;
 
 /// A network must be settled so long after its last fault.
 const SETTLE_TIME: Duration = ms(30_000);
 
+/// Takes the place of the option `--data`.
+pub const DATABASE: &str = "--data=database";
+
 /// Where the node of a host listens.
 pub fn location(host: Host) -> Location {
     SocketAddr::new(address_of(host), 9900).into()
+}
+
+fn directory(host: Host) -> PathBuf {
+    host.to_string().into()
 }
 
 /// A client that calls one node.
@@ -54,16 +62,18 @@ pub struct Cluster {
     options: String,
     /// The last process of each host.
     nodes: BTreeMap<Host, ProcessId>,
-    disks: BTreeMap<Host, Arc<Disk>>,
+    /// The rows of each host, on its disk.
+    rows: BTreeMap<Host, Arc<Rows>>,
 }
 
 impl Cluster {
     /// No nodes yet. Each will get these options of `storeserver`, in which `--data` has no value.
+    /// With that the rows are in memory, and with [`DATABASE`] in the files of the real engine.
     pub fn new(options: &str) -> Cluster {
         Cluster {
             options: options.into(),
             nodes: BTreeMap::new(),
-            disks: BTreeMap::new(),
+            rows: BTreeMap::new(),
         }
     }
 
@@ -110,19 +120,18 @@ impl Cluster {
 
     /// Starts a node with further options, and with the directory that its host has.
     pub fn start_with(&mut self, host: Host, more: &str) {
-        let options = self.options.replace("--data", &format!("--data {host}"));
+        let options = self.options.replace(DATABASE, "--data");
+        let options = options.replace("--data", &format!("--data {host}"));
         let address = address_of(host);
         let line = format!("storeserver --bind {address} -p 9900 {options} {more}");
         info!("starts .{host}: {line}");
-        // A simulated process that is killed keeps its files open.
-        if let Ok(lock) = fs::read(format!("{host}/lock")) {
-            fs::remove_file(format!("{host}/lock")).unwrap();
-            fs::write(format!("{host}/lock"), lock).unwrap();
-        }
-        let disk = self.disks.entry(host).or_default().clone();
+        let rows = self.rows.entry(host).or_default().clone();
+        rows.disk.reopen(&directory(host));
+        kernel::mount(host, rows.disk.clone());
+        let engine = (!self.options.contains(DATABASE)).then_some(rows as _);
         kernel::set_online(host, true);
         let process = kernel::start(host, move || {
-            if let Err(e) = storeserver::simulate(&line, disk) {
+            if let Err(e) = storeserver::simulate(&line, engine) {
                 info!("has failed: {e}");
                 let status = (0..=u8::MAX).find(|status| cli::status(&e) == (*status).into());
                 process::exit(status.unwrap().into());
@@ -148,7 +157,8 @@ impl Cluster {
         info!("cuts the power of .{host}");
         kernel::set_online(host, false);
         self.kill(host);
-        self.disks[&host].cut_power();
+        self.rows[&host].cut_power();
+        self.disk(host).cut_power(&directory(host));
     }
 
     pub fn interrupt(&self, host: Host) {
@@ -212,24 +222,28 @@ impl Cluster {
         kernel::set_clock(host, ahead);
     }
 
+    fn disk(&self, host: Host) -> &Disk {
+        &self.rows[&host].disk
+    }
+
     pub fn set_disk(&self, host: Host, health: Health) {
         info!("the disk of .{host} is {health:?}");
-        self.disks[&host].set_health(health);
+        self.disk(host).set_health(health);
     }
 
     /// Gives a host without a running node an empty disk.
     pub fn replace_disk(&mut self, host: Host) {
         info!("replaces the disk of .{host}");
-        self.disks.insert(host, Arc::default());
-        let _ = fs::remove_dir_all(host.to_string());
+        self.rows.insert(host, Arc::default());
+        let _ = fs::remove_dir_all(directory(host));
     }
 
     /// Moves the disk of a host without a running node to a new host.
     pub fn move_disk(&mut self, from: Host, to: Host) {
         info!("moves the disk of .{from} to .{to}");
-        let disk = self.disks.insert(from, Arc::default()).unwrap();
-        self.disks.insert(to, disk);
-        let _ = fs::rename(from.to_string(), to.to_string());
+        let rows = self.rows.insert(from, Arc::default()).unwrap();
+        self.rows.insert(to, rows);
+        let _ = fs::rename(directory(from), directory(to));
     }
 
     /// Spoils the links from some hosts to others.

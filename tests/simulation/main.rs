@@ -2,8 +2,8 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `kernel` | threads, virtual time, clocks and a network, behind `thrifty_p2p::sys` |
-//! | `disk` | a disk that loses what was not synced |
+//! | `kernel` | threads, virtual time, clocks, disks and a network, behind `thrifty_p2p::sys` |
+//! | `rows` | a database in memory, which is faster than the real one |
 //! | `cluster` | hosts that run `storeserver`, and their faults |
 //! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
@@ -21,7 +21,6 @@ mod long;
 
 mod attempts;
 mod cluster;
-mod disk;
 mod judge;
 mod kernel;
 #[path = "../common/legacy_handler.rs"]
@@ -30,6 +29,7 @@ mod legacy_handler;
 mod legacy_messages;
 #[path = "../../examples/consistency/linearizable.rs"]
 mod linearizable;
+mod rows;
 mod run;
 mod scene;
 mod story;

@@ -33,12 +33,15 @@ pub fn has_logged(host: Host, part: &str) -> bool {
 }
 
 impl Log for Story {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
+    /// The database has a thread of its own, which does not follow the seed.
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        let is_ours = |name| metadata.target().starts_with(name);
+        metadata.level() <= self.0.max(LevelFilter::Info)
+            && (is_ours("thrifty_p2p") || is_ours("simulation"))
     }
 
     fn log(&self, record: &Record<'_>) {
-        if record.level() > self.0.max(LevelFilter::Info) {
+        if !self.enabled(record.metadata()) {
             return;
         }
         let (host, line) = (kernel::host(), record.args().to_string());

@@ -14,6 +14,7 @@ use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::diststore as wire;
 use crate::error::Error;
+use crate::sys::{sync_all, sync_directory};
 
 const FORMAT: u8 = 1;
 const NAME: &str = "promises";
@@ -81,7 +82,7 @@ impl PromiseFile {
         let create = || {
             let mut file = File::create(&new)?;
             file.write_all(&bytes)?;
-            file.sync_all()
+            sync_all(&file)
         };
         match create() {
             Err(e) if e.kind() == io::ErrorKind::StorageFull => {
@@ -91,7 +92,7 @@ impl PromiseFile {
             created => created?,
         }
         fs::rename(&new, self.directory.join(NAME))?;
-        File::open(&self.directory)?.sync_all()
+        sync_directory(&self.directory)
     }
 }
 

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use nix::sys::statvfs::statvfs;
+use crate::sys::free_bytes;
 
 /// The bytes that are held.
 const SIZE: u64 = 8 << 20;
@@ -44,13 +44,6 @@ impl Ballast {
         }
         free
     }
-}
-
-/// The bytes that are free on the file system of `path`. No limit if it does not tell.
-pub(super) fn free_bytes(path: &Path) -> u64 {
-    statvfs(path).map_or(u64::MAX, |disk| {
-        disk.blocks_available() * disk.fragment_size()
-    })
 }
 
 fn allocate(path: &Path) -> io::Result<File> {

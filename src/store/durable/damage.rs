@@ -25,6 +25,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::journal::journals;
 use crate::plural::counted;
+use crate::sys::{sync_all, sync_data};
 
 /// The directory of the keyspaces.
 const KEYSPACES: &str = "keyspaces";
@@ -61,7 +62,7 @@ impl SyncMark {
     /// Sets it durably: a database that is opened again may go on with smaller numbers.
     pub fn reset(&self, sequence: u64) {
         self.advance(sequence);
-        let _ = self.0.sync_data();
+        let _ = sync_data(&self.0);
     }
 
     /// Moves it forward after a sync.
@@ -185,7 +186,7 @@ fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
     warn!("{path_shown}: dropped {dropped} of an incomplete write at its end");
     let file = File::options().write(true).open(path)?;
     file.set_len(at as u64)?;
-    file.sync_all()
+    sync_all(&file)
 }
 
 /// These bytes without the zeros at their end, of which a new journal has 64 MiB.

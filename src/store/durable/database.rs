@@ -19,10 +19,9 @@ use std::time::Duration;
 use fjall::config::{BlockSizePolicy, CompressionPolicy, FilterPolicy};
 use fjall::{AbstractTree, CompressionType, Keyspace, KeyspaceCreateOptions, PersistMode, Result};
 
-use super::ballast::free_bytes;
 use super::damage::TABLES;
 use super::row::Change;
-use crate::sys::{Instant, Mutex, thread};
+use crate::sys::{Instant, Mutex, free_bytes, thread};
 
 /// Bytes of blocks that are kept in memory. No request reads rows.
 const CACHE: u64 = 4 << 20;

@@ -31,6 +31,7 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::Saved;
+use crate::sys::{sync_all, sync_directory};
 
 /// The newest format of a directory. Where no node has a zone, the format is 1, which older versions
 /// read too.
@@ -204,15 +205,10 @@ impl Directory {
         let new = self.path.join(NEW_STATE);
         let mut file = File::create(&new)?;
         file.write_all(&write_state(state))?;
-        file.sync_all()?;
+        sync_all(&file)?;
         fs::rename(&new, self.path.join(STATE))?;
         sync_directory(&self.path)
     }
-}
-
-/// Makes the names in a directory durable.
-fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 fn write_state(state: &State) -> Vec<u8> {

@@ -16,7 +16,7 @@ use std::{fs, io};
 
 use log::warn;
 
-use super::ballast::{Ballast, free_bytes};
+use super::ballast::Ballast;
 use super::damage::{self, SyncMark};
 use super::database::Database;
 use super::journal::Journal;
@@ -25,7 +25,7 @@ use super::room::Room;
 use super::row::{Change, Stored, decode};
 use crate::parallel::parallel_map;
 use crate::store::table::STRIPES;
-use crate::sys::Mutex;
+use crate::sys::{Mutex, free_bytes};
 
 /// Bytes in memory of changes that are in the journal only.
 pub const MEMTABLE: u64 = 8 * 1024 * 1024;

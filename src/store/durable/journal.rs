@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::sys::sync_data;
+
 /// The newest journal, and its number. Stays open while the database is opened again.
 pub(super) struct Journal(File, u64);
 
@@ -21,7 +23,7 @@ impl Journal {
         let exists = |number| fs::exists(database.join(format!("{number}.jnl")));
         // In this order: the next one may be removed already, but only after this one.
         if exists(self.1 + 1)? || !exists(self.1)? {
-            self.0.sync_data()?;
+            sync_data(&self.0)?;
             *self = Journal::open(database)?;
         }
         Ok(())
@@ -30,7 +32,7 @@ impl Journal {
     /// Makes all batches durable. Fjall has synced the journals that it has completed.
     pub fn sync(&mut self, database: &Path) -> io::Result<()> {
         self.follow(database)?;
-        self.0.sync_data()
+        sync_data(&self.0)
     }
 }
 

@@ -1,5 +1,6 @@
 //! `Kernel`: the system calls that a simulator answers. The one of the tests is in `tests/simulation`.
 
+use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::sync::OnceLock;
@@ -47,6 +48,11 @@ pub trait Kernel: Sync {
     fn wait(&self, address: usize, timeout: Duration) -> bool;
     /// Wakes up to `count` threads that wait at the address.
     fn wake(&self, address: usize, count: usize);
+
+    /// Blocks until a file, or the names in a directory, would outlast a power cut.
+    fn sync(&self, file: &File) -> io::Result<()>;
+    /// The room on the disk of the caller's host.
+    fn free_bytes(&self) -> u64;
 
     /// The address of a host.
     fn resolve(&self, host: &str) -> io::Result<IpAddr>;

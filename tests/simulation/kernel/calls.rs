@@ -1,5 +1,6 @@
 //! `SystemCalls`: what the library sees of the simulated kernel.
 
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -147,6 +148,15 @@ impl Kernel for SystemCalls {
         let process = state.process();
         let is_there = |wait: &Wait| matches!(wait, Wait::Address(at) if *at == address);
         state.scheduler.wake_where(process, count, is_there);
+    }
+
+    fn sync(&self, file: &File) -> io::Result<()> {
+        let disk = state().disk();
+        disk.sync(file)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        state().disk().free_bytes()
     }
 
     fn resolve(&self, host: &str) -> io::Result<IpAddr> {

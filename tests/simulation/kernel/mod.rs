@@ -1,13 +1,15 @@
-//! The simulated kernel of all hosts: processes, threads, clocks and a network, from one seed. It knows
-//! nothing of the store. This file has what a world can do with it.
+//! The simulated kernel of all hosts: processes, threads, clocks, disks and a network, from one seed. It
+//! knows nothing of the store. This file has what a world can do with it.
 
 mod calls;
+mod chance;
+mod disk;
 mod network;
 mod scheduler;
 mod state;
 mod trap;
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
@@ -15,6 +17,8 @@ use thrifty_p2p::sys::simulated::kernel::KERNEL;
 use thrifty_p2p::sys::simulated::thread::Builder;
 pub use thrifty_p2p::sys::simulated::thread::sleep;
 
+pub use chance::{any, below, ms, one_in, up_to};
+pub use disk::{Disk, Health};
 use network::Network;
 pub use network::{Link, address_of};
 pub use scheduler::{Host, ProcessId, now};
@@ -32,6 +36,7 @@ pub fn boot(seed: u64) {
         network,
         clocks: Default::default(),
         names: Default::default(),
+        disks: Default::default(),
         watchers: Vec::new(),
         new_process: None,
     };
@@ -47,28 +52,6 @@ pub fn trace() -> (u64, u64) {
 /// The host of the caller.
 pub fn host() -> Host {
     state().host()
-}
-
-pub const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
-
-/// A random number.
-pub fn below(bound: usize) -> usize {
-    state().scheduler.random.below(bound)
-}
-
-pub fn one_in(odds: usize) -> bool {
-    below(odds) == 0
-}
-
-pub fn any<T: Clone>(items: &[T]) -> T {
-    items[below(items.len())].clone()
-}
-
-/// A random time of up to so many milliseconds.
-pub fn up_to(millis: usize) -> Duration {
-    Duration::from_micros(below(millis * 1_000) as u64)
 }
 
 /// Starts a process, which ends with all its threads when `main` returns.
@@ -161,6 +144,11 @@ pub fn heal_links() {
 /// Steps the wall clock of a host, to so many milliseconds ahead of the true time.
 pub fn set_clock(host: Host, ahead: i64) {
     state().clocks.insert(host, ahead);
+}
+
+/// From now on the host has its files on that disk.
+pub fn mount(host: Host, disk: Arc<Disk>) {
+    state().disks.insert(host, disk);
 }
 
 /// From now on the name resolves.

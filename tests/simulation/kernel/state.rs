@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use thrifty_p2p::sys::simulated::kernel::ThreadId;
 
+use super::disk::Disk;
 use super::network::Network;
 use super::scheduler::{Host, Process, ProcessId, Scheduler, Wait};
 
@@ -20,6 +21,7 @@ pub struct State {
     /// How far the wall clocks of hosts are ahead, in milliseconds.
     pub clocks: BTreeMap<Host, i64>,
     pub names: BTreeMap<String, Host>,
+    pub disks: BTreeMap<Host, Arc<Disk>>,
     /// Threads that wait for a call of a method, with the hosts of the call when it was made.
     pub watchers: Vec<Watcher>,
     /// The process of the next new thread, if it is not the caller's.
@@ -66,6 +68,11 @@ impl State {
     /// Its host.
     pub fn host(&self) -> Host {
         self.scheduler.processes[self.process()].host
+    }
+
+    /// The disk of that host.
+    pub fn disk(&self) -> Arc<Disk> {
+        self.disks[&self.host()].clone()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::cluster::Cluster;
-use crate::disk::Health;
+use crate::kernel::Health;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{Link, ms, sleep};
 use crate::run::simulate;

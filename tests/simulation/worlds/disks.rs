@@ -6,8 +6,8 @@ use md5::{Digest, Md5};
 use serde_json::{Map, Value};
 
 use crate::cluster::{Cluster, client, location, stats};
-use crate::disk::Health;
 use crate::judge::Judge;
+use crate::kernel::Health;
 use crate::kernel::{eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;

@@ -1,7 +1,7 @@
 //! How a node ends, and what it says: at a first and a second signal, as the last one, or when it cannot join.
 
 use crate::cluster::{Cluster, location};
-use crate::disk::Health;
+use crate::kernel::Health;
 use crate::kernel::{Host, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};

@@ -1,8 +1,8 @@
 //! A disk that fills up, at the primary of some keys and a replica of the others.
 
 use crate::cluster::{Cluster, client, stats};
-use crate::disk::Health;
 use crate::judge::Judge;
+use crate::kernel::Health;
 use crate::kernel::{ms, sleep};
 use crate::run::simulate;
 

@@ -5,6 +5,7 @@ mod clocks;
 mod conditions;
 mod connections;
 mod copies;
+mod database;
 mod directories;
 mod disks;
 mod exits;

@@ -10,7 +10,7 @@ use thrifty_p2p::sys::simulated::net::listen;
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{call, client, location};
-use crate::disk::Health;
+use crate::kernel::Health;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Host, Link, ProcessId, address_of, below, eventually, ms, now, sleep};
 use crate::legacy_handler::{Handler, STORE};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::disk::Health;
+use crate::kernel::Health;
 use crate::kernel::{Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call};
 use crate::run::simulate;
 use crate::workload::{CLIENTS, Workload};

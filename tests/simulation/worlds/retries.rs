@@ -4,8 +4,8 @@ use thrifty_p2p::parallel::parallel_map;
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client, stats};
-use crate::disk::Health;
 use crate::judge::Judge;
+use crate::kernel::Health;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Host, ProcessId, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::disk::Health;
+use crate::kernel::Health;
 use crate::kernel::{self, Link, ms, sleep};
 use crate::run::{runs, simulate};
 use crate::story::has_logged;

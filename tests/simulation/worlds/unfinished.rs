@@ -4,8 +4,8 @@ use thrifty_p2p::diststore::{TStoreSyncClient, Write, WriteResult};
 
 use crate::attempts::write;
 use crate::cluster::{call, stats};
-use crate::disk::Health;
 use crate::judge::{Judge, bytes_of};
+use crate::kernel::Health;
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Host, eventually, ms, now, sleep};
 use crate::linearizable::Kind;

@@ -1,0 +1,41 @@
+//! Syncs and free space: the calls on files whose results depend on the disk.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use nix::sys::statvfs::statvfs;
+
+/// Makes the bytes and the metadata of a file durable.
+pub(crate) fn sync_all(file: &File) -> io::Result<()> {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+        return kernel.sync(file);
+    }
+    file.sync_all()
+}
+
+/// Makes the bytes of a file durable.
+pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+        return kernel.sync(file);
+    }
+    file.sync_data()
+}
+
+/// Makes the names in a directory durable.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    sync_all(&File::open(path)?)
+}
+
+/// The bytes that are free on the file system of `path`. No limit if it does not tell.
+pub(crate) fn free_bytes(path: &Path) -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
+        return kernel.free_bytes();
+    }
+    statvfs(path).map_or(u64::MAX, |disk| {
+        disk.blocks_available() * disk.fragment_size()
+    })
+}

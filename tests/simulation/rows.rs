@@ -1,0 +1,88 @@
+//! `Rows`: the rows of a data directory in memory, in the place of the database, which is slow to open.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use thrifty_p2p::store::durable::engine::{Engine, OnStored};
+use thrifty_p2p::store::durable::room::Room;
+use thrifty_p2p::store::durable::row::{Change, decode};
+
+use crate::kernel::{Disk, Health, below};
+
+#[derive(Default)]
+pub struct Rows {
+    pub disk: Arc<Disk>,
+    contents: Mutex<Contents>,
+}
+
+#[derive(Default)]
+struct Contents {
+    synced: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Batches in the kernel's cache.
+    unsynced: Vec<Vec<Change>>,
+}
+
+impl Contents {
+    fn sync(&mut self) {
+        for change in self.unsynced.drain(..).flatten() {
+            match change.row {
+                Some(row) => self.synced.insert(change.key, row),
+                None => self.synced.remove(&change.key),
+            };
+        }
+    }
+}
+
+impl Rows {
+    fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().unwrap()
+    }
+
+    /// Of the batches that were not synced, some of the first ones stay. A torn one counts as none.
+    pub fn cut_power(&self) {
+        let unsynced = &mut self.contents().unsynced;
+        unsynced.truncate(below(2) * below(unsynced.len() + 1));
+    }
+}
+
+impl Engine for Rows {
+    fn append(&self, changes: Vec<Change>) -> io::Result<()> {
+        self.contents().unsynced.push(changes);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.disk.wait_for_sync()?;
+        if self.disk.health() != Health::Lying {
+            self.contents().sync();
+        }
+        Ok(())
+    }
+
+    fn has_newer(&self, change: &Change) -> io::Result<bool> {
+        let (contents, key) = (self.contents(), &change.key);
+        let last = contents
+            .unsynced
+            .iter()
+            .flatten()
+            .rfind(|it| it.key == *key);
+        let row = last.map_or(contents.synced.get(key), |last| last.row.as_ref());
+        Ok(row.is_some_and(|row| change.is_older_than(row)))
+    }
+
+    fn room(&self) -> io::Result<Room> {
+        let (free, reserve) = (self.disk.free_bytes(), 64 << 20);
+        Ok(Room { free, reserve })
+    }
+
+    /// Syncs what it has found, as the database does.
+    fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {
+        self.disk.wait_while_stalled();
+        self.contents().sync();
+        let rows = self.contents().synced.clone();
+        rows.iter()
+            .for_each(|(key, row)| on_stored(decode(key, row).unwrap()));
+        Ok(())
+    }
+}
