@@ -132,6 +132,9 @@ impl<N: Clone + Ord + Display> HashRing<N> {
         }
         let mut end = merged.len();
         new.sort_unstable();
+        if merged.is_empty() {
+            return new;
+        }
         merged.extend(&new);
         // From the last new entry to the first, so that each old entry moves once.
         while let Some(entry) = new.pop() {
