@@ -311,6 +311,11 @@ impl Consensus {
         Some(decided)
     }
 
+    /// Has a lease outlasted its seat? Only a false declaration or a clock of another rate can cause that.
+    fn was_dropped_early(&self, before: &Standing, now: &Standing) -> bool {
+        self.agreement.now() < before.lease_until && !now.configuration.contains(&before.me)
+    }
+
     /// Tells the store and the log what has changed.
     fn tell(&self, before: Option<&Standing>, now: Option<&Standing>) {
         let stamp = |it: &Standing| it.configuration.stamp;
@@ -327,6 +332,12 @@ impl Consensus {
                     "a node takes no part in the consensus: placements follow gossip until all do"
                 ),
             }
+        }
+        if before
+            .zip(now)
+            .is_some_and(|(before, now)| self.was_dropped_early(before, now))
+        {
+            warn!("this node was dropped before its lease was over: two sides may have served");
         }
         let [before, now] = [before, now].map(|it| it.map_or(&[][..], |it| &it.awaited));
         if before.is_empty() && !now.is_empty() {
