@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Acquire, Ordering::Release};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-
 use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
@@ -18,7 +16,9 @@ use crate::error::Error;
 use crate::hash_ring::HashRing;
 use crate::location::Location;
 use crate::membership::{Config, Event, EventKind, Membership, Now, RejectReason, Tags};
-use crate::sys::{Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time};
+use crate::sys::{
+    ArcSwap, Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time,
+};
 
 /// A node that has heard no other member for this time may have been declared down: it is
 /// isolated. Less than the time that the others need to declare it down.

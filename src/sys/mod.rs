@@ -1,7 +1,7 @@
 //! `sys`: what a node or a client takes from the system that it runs on: clocks, randomness, threads,
 //! locks, sockets and syncs.
 //!
-//! In a release these are the types of the standard library and of parking_lot. With the feature
+//! In a release these are the types of the standard library, parking_lot and arc-swap. With the feature
 //! `testing` they are wrappers (`simulated`) that call a simulator if the process has one. A thread
 //! that waited in any other way would stop the simulation, so `.ci/clippy.toml` forbids that.
 
@@ -25,13 +25,14 @@ pub(crate) use wait::wait_while;
 
 #[cfg(feature = "testing")]
 pub(crate) use simulated::{
-    locks::{Condvar, Mutex},
+    locks::{ArcSwap, Condvar, Mutex},
     mpsc,
     net::{TcpListener, TcpStream, listen, reset_on_close, resolve, send_now, wait_readable},
     process, thread,
 };
 #[cfg(not(feature = "testing"))]
 pub(crate) use {
+    arc_swap::ArcSwap,
     net::{listen, reset_on_close, resolve, send_now, wait_readable},
     parking_lot::{Condvar, Mutex},
     std::net::{TcpListener, TcpStream},

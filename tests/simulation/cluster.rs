@@ -10,7 +10,7 @@ use std::time::Duration;
 use log::info;
 use thrifty_p2p::cli;
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{NodeStats, Phase, StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::diststore::{HeldCopy, NodeStats, Phase, StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::TLocatorSyncClient;
@@ -26,6 +26,8 @@ use crate::rows::Rows;
 
 /// A network must be settled so long after its last fault.
 const SETTLE_TIME: Duration = ms(30_000);
+/// After this time some owners may have dropped a tombstone.
+const TOMBSTONE_AGE: Duration = ms(3_600_000);
 
 /// Takes the place of the option `--data`.
 pub const DATABASE: &str = "--data=database";
@@ -90,6 +92,10 @@ impl Cluster {
 
     pub fn has_disks(&self) -> bool {
         self.options.contains("--data")
+    }
+
+    pub fn stops_on_split(&self) -> bool {
+        self.options.contains("--on-split stop")
     }
 
     /// The hosts whose node has not ended.
@@ -208,6 +214,12 @@ impl Cluster {
         self.resume(host);
     }
 
+    /// Lets one host swap, or none.
+    pub fn let_swap(&self, host: Option<Host>) {
+        info!("the host that swaps: {host:?}");
+        kernel::set_swapping(host);
+    }
+
     /// An hour of sweeps at one node, in few steps.
     pub fn let_tombstones_age(&self, host: Host) {
         for _ in 0..62 {
@@ -289,6 +301,43 @@ impl Cluster {
             panic!("the network does not settle within {SETTLE_TIME:?}");
         }
         info!("settled: {:?}", self.running());
+    }
+
+    /// The promise of a settled network: so many nodes have the last write of each key.
+    pub fn assert_copies(&self, keys: &[String]) {
+        let running = self.running();
+        let replicas = stats(running[0]).unwrap().replicas.unwrap() as usize;
+        let ask = |keys: &[String]| {
+            let held = |node: &mut StoreSyncClient<_, _>| {
+                keys.iter()
+                    .map(|key| node.held_copy(key.clone().into()))
+                    .collect()
+            };
+            let all = running.iter().map(|host| call(*host, held).unwrap());
+            all.collect::<Vec<Vec<HeldCopy>>>()
+        };
+        let first = ask(keys);
+        for (nth, key) in keys.iter().enumerate() {
+            let finished = first.iter().map(|held| &held[nth]);
+            let finished = finished.filter(|copy| copy.is_finished == Some(true));
+            let Some(last) = finished.max_by_key(|copy| copy.version) else {
+                continue;
+            };
+            if last.bytes.is_none() && kernel::now() > TOMBSTONE_AGE {
+                continue;
+            }
+            let last = last.version;
+            let has_copies = |all: &[Vec<HeldCopy>], nth: usize| {
+                let copies = all.iter().filter(|held| held[nth].version >= last);
+                copies.count() >= replicas.min(running.len())
+            };
+            // It may have been written between the calls.
+            assert!(
+                has_copies(&first, nth) || has_copies(&ask(&keys[nth..=nth]), 0),
+                "version {last:?} of {key} lacks a copy: {running:?} have {:?}",
+                Vec::from_iter(first.iter().map(|held| held[nth].version))
+            );
+        }
     }
 
     fn is_settled(&self) -> bool {

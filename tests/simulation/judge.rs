@@ -4,7 +4,7 @@
 //! * The calls of each key are linearizable. So nothing acknowledged is lost, and no write runs twice.
 //! * A write that was refused without a doubt, or whose condition was not met, is never read.
 //! * What a listing or an unmet condition tells of a key was true at some moment of the call.
-//! * A value with a time to live goes once, and not early.
+//! * A value with a time to live goes once, and neither early nor late.
 //! * A version names one value.
 
 use std::collections::BTreeMap;
@@ -36,6 +36,8 @@ struct Records {
 struct KeyRecords {
     operations: Vec<Operation>,
     values: BTreeMap<i64, u64>,
+    /// When values with a time to live are gone at the latest.
+    expiries: BTreeMap<u64, Duration>,
     /// Calls that were told a version without its value, with their starts and ends.
     sightings: Vec<(i64, Duration, Duration)>,
     /// Each call with its answer, for people.
@@ -133,6 +135,11 @@ impl Judge {
     pub fn found(&self, key: &str, start: Duration, found: Result<Option<u64>, &Error>) {
         self.tell(key, start, "read", found);
         if let Ok(value) = found {
+            let expiry = value.and_then(|value| self.of(key).expiries.get(&value).copied());
+            assert!(
+                expiry.is_none_or(|expiry| start < expiry),
+                "{key} had {value:?} at {start:?}, which expires at {expiry:?}"
+            );
             self.record(key, start, Kind::Read(value), true);
         }
     }
@@ -166,7 +173,7 @@ impl Judge {
         result
     }
 
-    /// Writes a value that may be gone after `ttl`, less what clocks may differ by.
+    /// Writes a value that is gone after `ttl`, give or take what clocks may differ by.
     pub fn put_expiring(
         &self,
         client: &StoreClient,
@@ -180,6 +187,10 @@ impl Judge {
         self.wrote(key, start, kind, result.as_ref().map(|_| Some(kind)));
         if !result.as_ref().is_err_and(has_no_effect) {
             self.record(key, start + ttl.saturating_sub(skew), Kind::Delete, false);
+        }
+        if result.is_ok() {
+            let expiry = (now() + ttl).saturating_add(skew);
+            self.of(key).expiries.insert(value, expiry);
         }
         result.map(drop)
     }
@@ -231,13 +242,19 @@ impl Judge {
 
     pub fn list(&self, client: &StoreClient) -> Result<(), Error> {
         let (start, keys) = (now(), self.keys());
-        let page = client.list(b"", b"", usize::MAX)?;
+        let limit = kernel::any(&[usize::MAX, usize::MAX, keys.len() / 3 + 1]);
+        let (mut listed, mut next) = (Vec::new(), Some(Vec::new()));
+        while let Some(cursor) = next {
+            let page = client.list(b"", &cursor, limit)?;
+            listed.extend(page.keys);
+            next = page.cursor;
+        }
         assert!(
-            page.keys.is_sorted_by(|one, next| one.key < next.key),
+            listed.is_sorted_by(|one, next| one.key < next.key),
             "a listing has each key once, in order"
         );
         for key in keys {
-            if let Some(listed) = page.keys.iter().find(|listed| listed.key == key.as_bytes()) {
+            if let Some(listed) = listed.iter().find(|listed| listed.key == key.as_bytes()) {
                 self.saw(&key, start, listed.version);
             } else {
                 self.tell(&key, start, "list", Ok("missing"));

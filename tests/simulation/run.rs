@@ -18,6 +18,8 @@ use crate::{kernel, story};
 
 /// Tells a child process its seed and its processor.
 const CHILD: &str = "SIMULATION_CHILD";
+/// One thread runs at a time, and thousands come and go: they share one heap and keep their stacks.
+const ALLOCATOR: &str = "glibc.malloc.arena_max=1:glibc.pthread.stack_cache_size=4000000000";
 /// A run that takes so long in real time has a thread that never blocks, or blocks outside the kernel.
 const REAL_TIME: Duration = Duration::from_secs(300);
 
@@ -114,8 +116,11 @@ fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture", "--include-ignored"])
         .env_clear()
-        .envs(env::vars().filter(|(name, _)| name.starts_with("SIMULATION_")))
+        .envs(
+            env::vars().filter(|(name, _)| name.starts_with("SIMULATION_") || name == "LONG_TESTS"),
+        )
         .env(CHILD, format!("{seed} {cpu}"))
+        .env("GLIBC_TUNABLES", ALLOCATOR)
         .current_dir(&folder)
         .stdout(process::Stdio::null())
         .stderr(File::create(&path).unwrap())
@@ -156,6 +161,7 @@ fn run_here(seed: u64, cpu: usize, world: impl FnOnce(u64)) -> ! {
     kernel::boot(seed);
     story::begin();
     world(seed);
+    story::check_consensus();
     let ((steps, trace), time) = (kernel::trace(), kernel::now().as_secs());
     eprintln!("{time} virtual seconds, {steps} steps, trace {trace:016x}");
     process::exit(0);

@@ -130,6 +130,7 @@ impl Scene {
         self.heal();
         self.wait_for_calls();
         self.settle();
+        self.assert_copies(&self.judge.keys());
         for host in self.running() {
             assert!(self.read(host).is_some(), "a settled network serves reads");
         }

@@ -1,12 +1,13 @@
 //! The story of a run: what the world did and what the nodes logged, by virtual time and host.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use log::{LevelFilter, Log, Metadata, Record};
 
 use crate::kernel::{self, Host};
 
-/// The lines at the level `info` and above.
+/// The lines at the level `info` and above, and those of the consensus.
 static LINES: Mutex<Vec<(Host, String)>> = Mutex::new(Vec::new());
 
 /// Prints the lines up to this level.
@@ -28,6 +29,21 @@ pub fn hosts_that_logged(part: &str) -> Vec<Host> {
     found.map(|(host, _)| *host).collect()
 }
 
+/// Panics if nodes have logged what a consensus must prevent.
+pub fn check_consensus() {
+    let (lines, mut decided) = (LINES.lock().unwrap(), BTreeMap::new());
+    for (host, line) in lines.iter() {
+        assert!(
+            !line.contains("two sides may have served"),
+            ".{host}: {line}"
+        );
+        if let Some((stamp, seats)) = line.split_once(", seats: ") {
+            let first = *decided.entry(stamp).or_insert(seats);
+            assert!(first == seats, "two decisions: {stamp}\n{first}\n{seats}");
+        }
+    }
+}
+
 pub fn has_logged(host: Host, part: &str) -> bool {
     hosts_that_logged(part).contains(&host)
 }
@@ -36,12 +52,13 @@ impl Log for Story {
     /// The database has a thread of its own, which does not follow the seed.
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let is_ours = |name| metadata.target().starts_with(name);
-        metadata.level() <= self.0.max(LevelFilter::Info)
-            && (is_ours("thrifty_p2p") || is_ours("simulation"))
+        is_ours("thrifty_p2p") || is_ours("simulation")
     }
 
     fn log(&self, record: &Record<'_>) {
-        if !self.enabled(record.metadata()) {
+        let is_kept = record.level() <= LevelFilter::Info || record.target().contains("consensus");
+        let is_shown = record.level() <= self.0.max(LevelFilter::Info);
+        if !self.enabled(record.metadata()) || !(is_kept || is_shown) {
             return;
         }
         let (host, line) = (kernel::host(), record.args().to_string());
@@ -55,8 +72,10 @@ impl Log for Story {
             kernel::now().as_secs_f64(),
             line.replace("203.0.113", "")
         );
-        eprint!("{shown}");
-        if record.level() <= LevelFilter::Info {
+        if is_shown {
+            eprint!("{shown}");
+        }
+        if is_kept {
             LINES.lock().unwrap().push((host, line));
         }
     }

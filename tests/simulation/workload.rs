@@ -10,6 +10,7 @@ use std::time::Duration;
 use log::info;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::error::Error;
 use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::store::placement::Key;
@@ -99,6 +100,25 @@ impl Workload {
         for key in 0..HOT_KEYS {
             self.spawn(any(&CLIENTS), move |workload| {
                 _ = workload.judge().read(&client(node), &format!("hot{key}"))
+            });
+        }
+    }
+
+    /// Keeps one key written at any node and read at this one, for as long as a failover takes.
+    pub fn watch(&self, node: Host) {
+        let (key, until) = (format!("hot{}", below(HOT_KEYS)), now() + ms(4_500));
+        for is_writer in [true, false] {
+            let key = key.clone();
+            self.spawn(any(&CLIENTS), move |workload| {
+                let (judge, reader, writer) =
+                    (workload.judge(), client(node), workload.any_client());
+                while now() < until {
+                    let _ = match is_writer {
+                        true => judge.put(&writer, &key),
+                        false => judge.read(&reader, &key).map(drop),
+                    };
+                    sleep(up_to(200));
+                }
             });
         }
     }
@@ -193,11 +213,19 @@ impl Workload {
                 .read(client, &key)
                 .and_then(|read| judge.swap(client, &key, Some(&read)))
                 .map(drop),
-            36 => judge.put_expiring(client, LEASE, ms(1) + up_to(MAX_TTL - 1), self.0.skew),
+            36 => self.lease(client),
             37 if one_in(4) => judge.list(client),
             38 => return self.delete_twice(client),
             _ => judge.read(client, LEASE).map(drop),
         };
+    }
+
+    /// Writes a value that expires, and looks for it if that is soon.
+    fn lease(&self, client: &StoreClient) -> Result<(), Error> {
+        let (ttl, skew) = (ms(1) + up_to(any(&[20, MAX_TTL - 1])), self.0.skew);
+        self.judge().put_expiring(client, LEASE, ttl, skew)?;
+        sleep(ttl.saturating_add(skew).min(ms(30)));
+        self.judge().read(client, LEASE).map(drop)
     }
 
     /// Of two deletions of one value at the same time, one finds it.

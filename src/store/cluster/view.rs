@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::Guard;
 
 use crate::error::Error;
 use crate::location::Location;
@@ -22,7 +22,7 @@ use crate::store::consensus::Agreement;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
-use crate::sys::{Condvar, Instant, Mutex, MutexGuard};
+use crate::sys::{ArcSwap, Condvar, Instant, Mutex, MutexGuard};
 
 /// The pause between two attempts of a call, unless the rebalance changes before.
 const RETRY: Duration = Duration::from_millis(10);

@@ -117,6 +117,7 @@ impl KeyWrites {
 
     /// The only write depends on what the key had before: it must not overtake what others write.
     pub fn conditional(self) -> KeyWrites {
+        debug_assert_eq!(self.writes.len(), 1, "a write with a condition is alone");
         KeyWrites {
             is_conditional: true,
             ..self

@@ -40,7 +40,8 @@ pub trait Kernel: Sync {
     fn join(&self, thread: ThreadId);
     /// Blocks for that time.
     fn sleep(&self, time: Duration);
-    /// May block, as a thread may at any moment. The caller is about to lock a value of that type.
+    /// May block, as a thread may at any moment. The caller is about to lock a value of that type,
+    /// or has loaded one without a lock.
     fn preempt(&self, guarded: &str);
     /// Blocks while another thread of the process holds a lock, for `timeout` at most.
     fn wait_for_lock(&self, is_locked: &dyn Fn() -> bool, timeout: Duration);

@@ -1,5 +1,6 @@
-//! `Mutex` and `Condvar`. Guards are parking_lot's: a simulated thread takes a lock when it is free.
+//! `Mutex`, `Condvar` and `ArcSwap`. Guards are parking_lot's: a simulated thread takes a lock when it is free.
 
+use std::ops::Deref;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +52,31 @@ fn wait_until_free<T>(mutex: &parking_lot::Mutex<T>, timeout: Duration) {
         if mutex.is_locked() {
             kernel.wait_for_lock(&|| mutex.is_locked(), timeout);
         }
+    }
+}
+
+/// Its reader may be preempted after a load, and then goes on with an old value.
+pub struct ArcSwap<T>(arc_swap::ArcSwap<T>);
+
+impl<T> ArcSwap<T> {
+    pub fn from_pointee(value: T) -> ArcSwap<T> {
+        ArcSwap(arc_swap::ArcSwap::from_pointee(value))
+    }
+
+    pub fn load(&self) -> arc_swap::Guard<Arc<T>> {
+        let loaded = self.0.load();
+        if let Some(kernel) = KERNEL.get() {
+            kernel.preempt(std::any::type_name::<T>());
+        }
+        loaded
+    }
+}
+
+impl<T> Deref for ArcSwap<T> {
+    type Target = arc_swap::ArcSwap<T>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
 }
 

@@ -19,6 +19,14 @@ const UPTIME: Duration = Duration::from_secs(100);
 /// The pause before a lost request for a connection is sent again.
 const CONNECT_PAUSE: Duration = Duration::from_secs(1);
 
+/// For how many microseconds a thread is preempted at most: mostly a moment, now and then many round trips.
+const PREEMPT_TIMES: [usize; 8] = [1, 1, 100, 100, 100, 1_000, 1_000, 10_000];
+/// The same on a host that swaps, at one lock in so many.
+const SWAP_TIMES: [usize; 8] = [
+    1_000, 1_000, 10_000, 10_000, 50_000, 50_000, 500_000, 5_000_000,
+];
+const SWAP_ODDS: usize = 40;
+
 /// Locks that are taken before a thread is preempted.
 static LOCKS_LEFT: AtomicUsize = AtomicUsize::new(0);
 
@@ -123,10 +131,16 @@ impl Kernel for SystemCalls {
             return;
         }
         let mut state = state();
-        let (odds, random) = (state.preempt_odds, &mut state.scheduler.random);
+        let (odds, times) = match state.swapping {
+            Some(host) if host == state.host() => (SWAP_ODDS, SWAP_TIMES),
+            Some(_) => {
+                return LOCKS_LEFT.store(state.scheduler.random.below(2 * SWAP_ODDS), Relaxed);
+            }
+            None => (state.preempt_odds, PREEMPT_TIMES),
+        };
+        let random = &mut state.scheduler.random;
         LOCKS_LEFT.store(random.below(2 * odds), Relaxed);
-        // Mostly for a moment, now and then for many round trips.
-        let longest = [1, 1, 100, 100, 100, 1_000, 1_000, 10_000][random.below(8)];
+        let longest = times[random.below(times.len())];
         let time = Duration::from_micros(random.below(longest) as u64);
         block(state, Wait::Time, time);
     }

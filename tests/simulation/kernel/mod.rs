@@ -39,6 +39,7 @@ pub fn boot(seed: u64) {
         disks: Default::default(),
         watchers: Vec::new(),
         new_process: None,
+        swapping: None,
     };
     assert!(STATE.set(Mutex::new(state)).is_ok() && KERNEL.set(&calls::SystemCalls).is_ok());
 }
@@ -122,6 +123,11 @@ pub fn resume(process: ProcessId) {
 pub fn suspend(process: ProcessId, time: Duration) {
     stop(process);
     state().scheduler.postpone_timeouts(process, time);
+}
+
+/// The threads of that host stand still at any lock, each by itself, for up to seconds.
+pub fn set_swapping(host: Option<Host>) {
+    state().swapping = host;
 }
 
 /// A host that is not online sends and receives nothing.

@@ -28,6 +28,8 @@ pub struct State {
     pub new_process: Option<ProcessId>,
     /// A thread is preempted at one lock in so many.
     pub preempt_odds: usize,
+    /// The host whose threads are preempted often and for long.
+    pub swapping: Option<Host>,
 }
 
 pub struct Watcher {

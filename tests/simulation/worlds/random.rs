@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::kernel::Health;
-use crate::kernel::{Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call};
+use crate::cluster::{Cluster, DATABASE};
+use crate::kernel::{Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call};
 use crate::run::simulate;
 use crate::workload::{CLIENTS, Workload};
 use Fault::*;
@@ -24,12 +23,16 @@ enum Fault {
     PowerOff,
     Hang,
     Sleep,
+    /// Single threads stand still.
+    Swap,
     Leave,
     Join,
-    /// Starts a node again that has ended in this episode.
+    /// Starts the nodes again that have crashed in this episode.
     Restart,
     /// One link between nodes, which a third one bridges.
     Cut,
+    /// All links of a node, in one direction or both. Only where splits stop a store.
+    Isolate,
     Slow,
     /// Connections end in the middle of messages.
     Break,
@@ -37,15 +40,23 @@ enum Fault {
     LateClient,
     Clock,
     StallDisk,
+    FillDisk,
     FailDisk,
+    /// A node that has crashed returns with an empty disk.
+    LoseDisk,
     /// All hosts lose power.
     Blackout,
 }
+
+/// After these the others may go on without a node.
+const LOSSES: [Fault; 7] = [Kill, PowerOff, Hang, Sleep, Swap, Isolate, FailDisk];
 
 struct World {
     cluster: Cluster,
     workload: Workload,
     replicas: usize,
+    /// The members when the current episode began.
+    members: Vec<Host>,
     /// What the current episode has done to nodes.
     hit: Vec<(Fault, Host)>,
 }
@@ -53,15 +64,11 @@ struct World {
 fn run(options: &str, faults: &[Fault]) {
     let (nodes, replicas) = (any(&[3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 7]), any(&[2, 3, 3]));
     let cluster = Cluster::of(nodes, &format!("--replicas {replicas} {options}"));
-    let skew = if faults.contains(&Clock) {
-        ms(200)
-    } else {
-        Duration::ZERO
-    };
-    let workload = Workload::start(&cluster, skew);
+    let has_skew = faults.contains(&Clock);
     let mut world = World {
+        workload: Workload::start(&cluster, ms(if has_skew { 200 } else { 0 })),
+        members: cluster.running(),
         cluster,
-        workload,
         replicas,
         hit: Vec::new(),
     };
@@ -78,59 +85,79 @@ fn run(options: &str, faults: &[Fault]) {
 }
 
 impl World {
-    fn count(&self, faults: &[Fault]) -> usize {
-        self.hit
-            .iter()
-            .filter(|(fault, _)| faults.contains(fault))
-            .count()
+    /// The nodes that have had one of these faults in this episode.
+    fn hit_by(&self, faults: &[Fault]) -> Vec<Host> {
+        let hit = self.hit.iter().filter(|(fault, _)| faults.contains(fault));
+        hit.map(|(_, host)| *host).collect()
     }
 
-    /// The nodes that this episode has not touched.
-    fn sound(&self) -> Vec<Host> {
+    fn has_had(&self, faults: &[Fault]) -> bool {
+        !self.hit_by(faults).is_empty()
+    }
+
+    /// The nodes that run, and have had no faults in this episode but these.
+    fn sound_but(&self, faults: &[Fault]) -> Vec<Host> {
         let mut sound = self.cluster.running();
-        sound.retain(|host| self.hit.iter().all(|(_, hit)| hit != host));
+        for (_, hit) in self.hit.iter().filter(|(it, _)| !faults.contains(it)) {
+            sound.retain(|host| host != hit);
+        }
         sound
     }
 
-    /// Does the store keep its promises with this fault too? Each key must keep an owner, and every two
-    /// nodes a way to each other.
+    /// Does the store keep its promises with this fault too? Each key must keep an owner, every two
+    /// nodes a way to each other, and with a consensus more than half must stay.
     fn bears(&self, fault: Fault) -> bool {
-        let lost = self.count(&[Kill, PowerOff, Hang, Sleep, FailDisk]);
-        let sound = self.sound().len();
+        let (lost, sound) = (self.hit_by(&LOSSES).len(), self.sound_but(&[]).len());
+        let staying = self
+            .members
+            .len()
+            .saturating_sub(self.hit_by(&[Leave]).len());
+        let keeps_quorum = |lost| !self.cluster.stops_on_split() || 2 * lost < staying;
         match fault {
-            Kill | PowerOff | Hang | Sleep | FailDisk => {
-                lost + 1 < self.replicas && sound > 1 && self.count(&[Cut]) == 0
+            Blackout => !self.has_had(&[Cut, Isolate, FailDisk, LoseDisk]),
+            Restart => true,
+            _ if sound == 0 => false,
+            Kill | PowerOff | Hang | Sleep | Swap | Isolate | FailDisk | LoseDisk => {
+                let keeps_owner = lost + 1 < self.replicas && sound > 1;
+                keeps_owner && keeps_quorum(lost + 1) && !self.has_had(&[Cut])
             }
-            Leave => sound > self.replicas && self.count(&[Cut]) == 0,
-            Cut | Blackout => self.hit.is_empty(),
+            Leave => sound > self.replicas && keeps_quorum(lost + 1) && !self.has_had(&[Cut]),
+            Cut => self.hit.is_empty(),
             Join => self.cluster.running().len() < 7,
-            StallDisk => sound > 1,
-            Restart | Slow | Break | LateClient | Clock => true,
+            StallDisk | FillDisk => sound > 1,
+            Slow | Break | LateClient | Clock => true,
         }
     }
 
-    /// Waits for a call, and returns a sound node: its sender or receiver, if that is one.
-    fn aim(&self) -> Host {
+    /// Waits for a call, and returns a node for that fault: its sender or receiver, if that is one.
+    fn aim(&self, fault: Fault) -> Host {
         self.workload.rush();
         let method = match self.hit.is_empty() {
             true => any(&["replicate", "replicate", "write_as_primary"]),
+            false if self.cluster.stops_on_split() && one_in(3) => "report",
             false => any(&["replicate", "pull", "rebalance_status"]),
         };
         let call = (0..=below(8))
             .map_while(|_| wait_for_call(method, ms(300)))
             .last();
+        let fit = match fault {
+            Kill | PowerOff => self.sound_but(&[Join, Leave, StallDisk, FillDisk]),
+            Hang | Swap | Slow => self.sound_but(&[Join]),
+            _ => self.sound_but(&[]),
+        };
         let aimed = call.map(|(from, to)| any(&[from, from, to]));
+        let aimed = aimed.filter(|host| fit.contains(host));
         aimed
-            .filter(|host| self.sound().contains(host))
-            .unwrap_or_else(|| any(&self.sound()))
+            .or_else(|| fit.get(below(fit.len().max(1))).copied())
+            .unwrap_or(0)
     }
 
     fn strike(&mut self, fault: Fault) {
         if !self.bears(fault) {
             return;
         }
-        let mut host = self.aim();
-        let (cluster, all) = (&mut self.cluster, Vec::from_iter(1..20));
+        let mut host = self.aim(fault);
+        let cluster = &mut self.cluster;
         match fault {
             Kill => cluster.kill(host),
             PowerOff => cluster.cut_power(host),
@@ -139,78 +166,128 @@ impl World {
                 cluster.suspend(host, up_to(9_000));
                 self.workload.probe(host);
             }
+            Swap => cluster.let_swap(Some(host)),
             Leave => cluster.interrupt(host),
             Join => {
                 host = cluster.new_host();
                 cluster.start(host);
             }
-            Cut => {
-                let (other, link) = (any(&cluster.running()), any(&[Link::Drops, Link::Rejects]));
-                cluster.spoil(&[host], &[other], link);
-                if one_in(2) {
-                    cluster.spoil(&[other], &[host], link);
-                }
-            }
+            Cut | Isolate => self.cut(fault, host),
             StallDisk => cluster.set_disk(host, Health::Stalled),
+            FillDisk => cluster.set_disk(host, Health::Full),
             FailDisk => cluster.set_disk(host, Health::Failing),
-            Slow => {
-                let method = any(&[
-                    "replicate",
-                    "exchange",
-                    "rebalance_status",
-                    "pull",
-                    "write_as_primary",
-                ]);
-                let calls =
-                    Link::DelaysCalls(method, up_to(if method == "pull" { 20 } else { 300 }));
-                let link = any(&[calls, calls, Link::Delays(up_to(20)), Link::Loses(30)]);
-                return if one_in(2) {
-                    cluster.spoil(&[host], &all, link)
-                } else {
-                    cluster.spoil(&all, &[host], link)
-                };
-            }
-            Break => {
-                cluster.spoil(&[host], &CLIENTS, Link::Breaks(4));
-                return cluster.spoil(&[host], &[any(&cluster.running())], Link::Breaks(10));
-            }
-            LateClient => {
-                return cluster.spoil(
-                    &CLIENTS[..2],
-                    &[host],
-                    Link::DelaysCalls("write_as_primary", up_to(8_000)),
-                );
-            }
+            Slow | Break | LateClient => return self.disturb(fault, host),
             Clock => {
-                return cluster.set_clock(
-                    host,
-                    any(&[1, -1]) * below(any(&[600_000, MAX_SKEW])) as i64,
-                );
+                let ahead = below(any(&[600_000, MAX_SKEW])) as i64;
+                return cluster.set_clock(host, any(&[ahead, -ahead]));
             }
-            Restart => return self.restart_ended(),
-            Blackout => return cluster.black_out(),
+            Restart => return self.restart_crashed(),
+            Blackout => return self.black_out(),
+            LoseDisk => unreachable!("it comes with a restart"),
         }
         self.hit.push((fault, host));
         self.workload.learn_nodes(&self.cluster);
     }
 
-    /// Starts the nodes again that were killed or have lost their power or their disk.
-    fn restart_ended(&mut self) {
-        for (fault, host) in self.hit.clone() {
-            if matches!(fault, Kill | PowerOff | FailDisk) && self.cluster.end(host).is_some() {
-                if fault == FailDisk || (self.cluster.has_disks() && one_in(4)) {
-                    self.cluster.replace_disk(host);
-                }
-                self.cluster.start(host);
-            }
+    fn cut(&self, fault: Fault, host: Host) {
+        let links = [
+            Link::Drops,
+            Link::Rejects,
+            Link::DelaysCalls("report", ms(9_000)),
+        ];
+        let (others, link) = match self.cluster.running() {
+            all if fault == Cut => (vec![any(&all)], any(&links[..2])),
+            all => (all, any(&links)),
+        };
+        let (is_out, is_in) = any(&[(true, false), (false, true), (true, true)]);
+        if is_out {
+            self.cluster.spoil(&[host], &others, link);
         }
+        if is_in {
+            self.cluster.spoil(&others, &[host], link);
+        }
+        if fault == Isolate {
+            self.workload.watch(host);
+        }
+    }
+
+    /// Spoils links so that all nodes still reach each other.
+    fn disturb(&self, fault: Fault, host: Host) {
+        let (cluster, all) = (&self.cluster, Vec::from_iter(1..20));
+        if fault == Break {
+            cluster.spoil(&[host], &CLIENTS, Link::Breaks(4));
+            return cluster.spoil(&[host], &[any(&cluster.running())], Link::Breaks(10));
+        } else if fault == LateClient {
+            let late = Link::DelaysCalls(any(&["write_as_primary", "write_many"]), up_to(8_000));
+            return cluster.spoil(&CLIENTS[..2], &[host], late);
+        }
+        let methods = [
+            "replicate",
+            "exchange",
+            "rebalance_status",
+            "pull",
+            "write_as_primary",
+        ];
+        let calls = Link::DelaysCalls(any(&methods), up_to(300));
+        let link = any(&[calls, calls, Link::Delays(up_to(20)), Link::Loses(30)]);
+        match one_in(2) {
+            true => cluster.spoil(&[host], &all, link),
+            false => cluster.spoil(&all, &[host], link),
+        }
+    }
+
+    /// A settled network may lose fewer disks than it has copies, and fewer than half.
+    fn black_out(&mut self) {
+        let mut off = self.cluster.running();
+        let bearable = (self.replicas - 1).min((self.members.len() - 1) / 2);
+        let lost = if self.hit.is_empty() {
+            below(bearable + 1)
+        } else {
+            0
+        };
+        for host in &off {
+            self.cluster.cut_power(*host);
+            self.hit.extend([(Blackout, *host), (PowerOff, *host)]);
+        }
+        for _ in 0..lost {
+            self.lose_disk(off.swap_remove(below(off.len())));
+        }
+    }
+
+    fn lose_disk(&mut self, host: Host) {
+        self.cluster.replace_disk(host);
+        self.hit.push((LoseDisk, host));
+    }
+
+    /// Starts the nodes again that were killed or have lost their power or their disk, in any order.
+    fn restart_crashed(&mut self) {
+        let mut crashed = self.hit_by(&[Kill, PowerOff, FailDisk]);
+        crashed.sort();
+        crashed.dedup();
+        crashed.retain(|host| self.cluster.end(*host).is_some());
+        while !crashed.is_empty() {
+            // A node with an empty directory and no peer would start another network.
+            let is_new =
+                |host| !self.members.contains(host) || self.hit.contains(&(LoseDisk, *host));
+            let next = below(crashed.len());
+            if self.cluster.running().is_empty() && is_new(&crashed[next]) {
+                continue;
+            }
+            let host = crashed.swap_remove(next);
+            let may_lose = self.cluster.has_disks() && !self.has_had(&[Blackout]);
+            if self.hit.contains(&(FailDisk, host)) || (may_lose && one_in(4)) {
+                self.lose_disk(host);
+            }
+            self.cluster.start(host);
+            sleep(up_to(any(&[1, 10, 2_000])));
+        }
+        self.workload.learn_nodes(&self.cluster);
     }
 
     fn repair(&mut self) {
         self.workload.rush();
         sleep(up_to(20));
         self.cluster.heal();
-        let mut leaving = Vec::new();
         for (fault, host) in self.hit.clone() {
             match fault {
                 Hang => {
@@ -218,24 +295,16 @@ impl World {
                     sleep(up_to(3));
                     self.cluster.resume(host);
                 }
-                StallDisk => self.cluster.set_disk(host, Health::Good),
+                Swap => self.cluster.let_swap(None),
+                StallDisk | FillDisk => self.cluster.set_disk(host, Health::Good),
                 FailDisk => self.cluster.kill(host),
-                Leave => leaving.push(host),
                 _ => (),
             }
         }
-        let moved = self.hit.iter().position(|(fault, host)| {
-            *fault == Kill && self.cluster.end(*host).is_some() && one_in(3)
-        });
-        let moved = moved.map(|index| self.hit.remove(index).1);
-        if let Some(host) = moved {
-            let new = self.cluster.new_host();
-            self.cluster.move_disk(host, new);
-            self.cluster.start(new);
-        }
-        self.restart_ended();
-        for host in leaving {
-            assert_eq!(self.cluster.wait_for_end(host), 0);
+        let (crashed, moved) = (self.hit_by(&[Kill, PowerOff]), self.move_one());
+        self.restart_crashed();
+        for host in self.hit_by(&[Leave]) {
+            assert!(crashed.contains(&host) || self.cluster.wait_for_end(host) == 0);
         }
         self.cluster.settle();
         moved.inspect(|host| self.cluster.declare_gone(*host));
@@ -243,33 +312,52 @@ impl World {
             self.cluster.start(self.cluster.new_host());
             self.cluster.settle();
         }
-        self.hit.clear();
+        let keys = self.workload.judge().keys();
+        self.cluster.assert_copies(&keys);
+        (self.members, self.hit) = (self.cluster.running(), Vec::new());
         self.workload.learn_nodes(&self.cluster);
+    }
+
+    /// Now and then starts a node that was killed at another address. Returns its host before.
+    fn move_one(&mut self) -> Option<Host> {
+        let mut killed = self.hit_by(&[Kill]).into_iter();
+        let may_move = !self.has_had(&[Blackout]) && one_in(3);
+        let host = killed.find(|host| may_move && self.cluster.end(*host).is_some())?;
+        self.hit.retain(|(_, hit)| *hit != host);
+        let new = self.cluster.new_host();
+        self.cluster.move_disk(host, new);
+        self.cluster.start(new);
+        Some(host)
     }
 }
 
 #[test]
 fn promises_hold_while_nodes_crash() {
-    simulate(10, || {
+    simulate(8, || {
         run("", &[Kill, Kill, Kill, PowerOff, Restart, Slow, Clock])
     });
 }
 
 #[test]
 fn promises_hold_while_nodes_hang() {
-    simulate(10, || run("", &[Hang, Hang, Sleep, Kill, Slow, LateClient]));
+    simulate(8, || {
+        run("", &[Hang, Hang, Sleep, Swap, Kill, Slow, LateClient])
+    });
 }
 
 #[test]
 fn promises_hold_while_nodes_join_and_leave() {
-    simulate(10, || {
-        run("", &[Join, Join, Leave, Leave, Leave, Kill, Slow, Slow])
+    simulate(8, || {
+        run(
+            "",
+            &[Join, Join, Leave, Leave, Leave, Kill, Swap, Slow, Slow],
+        )
     });
 }
 
 #[test]
 fn promises_hold_while_links_fail() {
-    simulate(10, || {
+    simulate(8, || {
         run(
             "",
             &[Cut, Cut, Break, Break, Slow, LateClient, Kill, Join, Leave],
@@ -277,22 +365,45 @@ fn promises_hold_while_links_fail() {
     });
 }
 
+const OF_DISKS: [Fault; 10] = [
+    Blackout, Blackout, PowerOff, Kill, StallDisk, FillDisk, FailDisk, Restart, Join, Leave,
+];
+
 #[test]
 fn promises_hold_while_disks_and_power_fail() {
-    simulate(10, || {
+    simulate(8, || run("--data", &OF_DISKS));
+}
+
+#[test]
+fn promises_hold_while_the_database_loses_power() {
+    simulate(2, || {
         run(
-            "--data",
-            &[
-                Blackout, Blackout, PowerOff, Kill, StallDisk, FailDisk, Restart,
-            ],
+            DATABASE,
+            &[Blackout, Blackout, PowerOff, Kill, StallDisk, Restart],
         )
     });
 }
 
+const ANYTHING: [Fault; 13] = [
+    Kill, PowerOff, Hang, Sleep, Swap, Leave, Join, Restart, Cut, Slow, Break, LateClient, Clock,
+];
+
 #[test]
 fn promises_hold_while_anything_happens() {
-    let faults = [
-        Kill, PowerOff, Hang, Sleep, Leave, Join, Restart, Cut, Slow, Break, LateClient, Clock,
-    ];
-    simulate(10, || run(any(&["", "--data"]), &faults));
+    simulate(10, || match one_in(2) {
+        true => run("", &ANYTHING),
+        false => run(
+            "--data",
+            &[&ANYTHING[..], &[FillDisk, FillDisk, Blackout]].concat(),
+        ),
+    });
+}
+
+#[test]
+fn promises_hold_while_anything_happens_to_a_consensus() {
+    let faults = [&ANYTHING[..], &[Isolate; 6]].concat();
+    simulate(8, || match one_in(2) {
+        true => run("--on-split stop", &faults),
+        false => run("--on-split stop --data", &[&faults[..], &OF_DISKS].concat()),
+    });
 }

@@ -1,0 +1,106 @@
+//! `--on-split stop`: a node stops before the others go on without it, and all decide the same.
+
+use std::time::Duration;
+
+use crate::cluster::{Cluster, client, location};
+use crate::kernel::Link::{self, DelaysCalls, Drops};
+use crate::kernel::{Host, any, below, eventually, ms, now, sleep, up_to, wait_for_call};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{Scene, next_call};
+use crate::story::has_logged;
+use crate::workload::Workload;
+
+const STOP: &str = "--on-split stop";
+/// A node still gets its grants, but the others have no contact with it.
+const NO_REPORTS: Link = DelaysCalls("report", ms(60_000));
+
+#[test]
+fn a_grant_that_has_waited_while_a_node_hung_is_no_lease() {
+    simulate(3, || {
+        let (scene, [hangs, next, _]) = Scene::of(STOP);
+        let reader = client(hangs);
+        scene.judge.read(&reader, &scene.key).unwrap();
+        while next_call("report").0 != hangs {}
+        scene.stop(hangs);
+        sleep(ms(100));
+        scene.split(&[hangs], Drops);
+        assert!(scene.put(next));
+        scene.resume(hangs);
+        assert!(scene.judge.read(&reader, &scene.key).is_err());
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_only_the_others_do_not_reach_is_dropped_when_its_lease_is_over() {
+    simulate_seeds(3, |seed| {
+        let (mut scene, [cut, next, last]) = Scene::of(STOP);
+        sleep(ms(3_000));
+        scene.spoil(&[next, last], &[cut], NO_REPORTS);
+        sleep(ms(1_900));
+        if seed % 3 == 0 {
+            assert!(eventually(ms(5_000), || has_logged(next, "on 2 members")));
+        }
+        // In the next epoch the others have granted nothing.
+        scene.spoil(&[4], &[cut], Drops);
+        scene.split(&[cut], Drops);
+        if seed % 3 == 1 {
+            scene.start_with(4, &format!("-h {}", location(next)));
+        }
+        assert!(scene.put(next));
+        assert_eq!(scene.read(cut), None);
+        scene.finish();
+    });
+}
+
+#[test]
+fn an_owner_without_a_lease_answers_no_member_that_still_has_one() {
+    simulate(1, || {
+        let (scene, [owner, next, _, _, asks]) = Scene::of(STOP);
+        let larger = Vec::from_iter((1..=5).filter(|host| ![owner, asks].contains(host)));
+        sleep(ms(3_000));
+        for host in [owner, asks] {
+            scene.spoil(&[host], &larger, Drops);
+            scene.spoil(&larger, &[host], Drops);
+            sleep(ms(if host == owner { 2_100 } else { 0 }));
+        }
+        assert!(scene.put(next));
+        assert_eq!(scene.read(asks), None);
+        scene.finish();
+    });
+}
+
+/// Every link changes several times a second, mostly in the middle of a decision.
+fn storm(cluster: &mut Cluster, hosts: &[Host]) {
+    wait_for_call("report", ms(300));
+    let (one, other) = (any(hosts), any(hosts));
+    let link = any(&[
+        Drops,
+        DelaysCalls("report", up_to(900)),
+        Link::Delays(up_to(40)),
+    ]);
+    match below(12) {
+        0 | 1 => cluster.split(&[one], link),
+        2 => cluster.heal(),
+        3 | 4 => {
+            cluster.cut_power(one);
+            cluster.start_with(one, "");
+        }
+        _ => cluster.spoil(&[one], &[other], link),
+    }
+    sleep(up_to(any(&[3, 30, 300, 1_000])));
+}
+
+#[test]
+fn promises_hold_while_decisions_are_interrupted() {
+    simulate(2, || {
+        let mut cluster = Cluster::of(any(&[3, 3, 4, 5]), &format!("{STOP} --data"));
+        let hosts = cluster.running();
+        let workload = Workload::start(&cluster, Duration::ZERO);
+        while now() < ms(15_000) {
+            storm(&mut cluster, &hosts);
+        }
+        cluster.heal();
+        workload.finish(&cluster);
+    });
+}
