@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Shows that the simulator finds faults: leaves one step of the store out at a time.
 
-    leave_out.py [PART]   each step, or those with PART in their name, must turn its worlds red
-    leave_out.py --check  only checks that the code of each step is still there
+    leave_out.py [PART...]  each step, or those with a PART in their name, must turn its worlds red
+    leave_out.py --check    only checks that the code of each step is still there
 
 The steps are in `steps.toml`. A copy of the crate in `target/leave_out` gets a switch for each, and is
 built once. Needs Python 3.11.
@@ -19,7 +19,7 @@ from typing import TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
-FOLDERS = ["src/store", "src/client", "src/node", "src/rpc"]
+FOLDERS = ["src/store", "src/client", "src/node", "src/rpc", "src/bulk", "src/membership", "src/sys"]
 
 SWITCH = """
 fn is_left_out(step: &str) -> bool {
@@ -87,13 +87,13 @@ def broken_promise(program: str, worlds: str, left_out: str) -> str | None:
     return broken[0] if broken else None
 
 
-def main(part: str = "") -> None:
+def main(*parts: str) -> None:
     steps: dict[str, Step] = tomllib.loads(Path(__file__).with_name("steps.toml").read_text())
     changed = with_switches(steps)
-    if part == "--check":
+    if parts == ("--check",):
         return
     program = build(changed)
-    chosen = {name: step["worlds"] for name, step in steps.items() if part in name}
+    chosen = {name: step["worlds"] for name, step in steps.items() if any(part in name for part in parts or [""])}
     red = {worlds for worlds in set(chosen.values()) if broken_promise(program, worlds, "")}
     found = 0
     for name, worlds in chosen.items():

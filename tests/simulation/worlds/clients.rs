@@ -5,6 +5,7 @@ use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::key::KeyStatus;
+use thrifty_p2p::status::network::{Agreement, NetworkStatus};
 use thrifty_p2p::status::store::StoreStatus;
 
 use crate::cluster::{Cluster, client, location, stats};
@@ -12,7 +13,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Rejects};
 use crate::kernel::{self, Host, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, Scene};
+use crate::scene::{CLIENT, Scene, next_call};
 
 #[test]
 fn a_client_keeps_to_its_network_when_a_node_starts_another() {
@@ -131,5 +132,23 @@ fn a_member_is_declared_gone_also_at_a_node_that_still_suspects_it() {
         cluster.declare_gone(3);
         sleep(ms(5_000));
         assert_eq!(stats(2).unwrap().silent.unwrap(), []);
+    });
+}
+
+#[test]
+fn a_status_waits_for_a_member_that_is_in_the_last_step_of_its_join() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(1, "");
+        cluster.start(2);
+        next_call("exchange");
+        let main = kernel::Trap::set(2, "main", "shared::State");
+        kernel::start(CLIENT, || {
+            sleep(ms(1_000));
+            drop(main);
+        });
+        sleep(ms(300));
+        let status = NetworkStatus::ask(&Dialer::default(), &location(1)).unwrap();
+        let agreements = Vec::from_iter(status.live().map(|it| it.agreement));
+        assert_eq!(agreements, [Agreement::Agrees; 2]);
     });
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::store::placement::Key;
 
-use crate::cluster::{Cluster, client, location, stats};
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::{self, Host, Link, any, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::has_logged;
@@ -178,5 +179,48 @@ fn a_node_leaves_and_returns_after_all_clocks_have_stepped() {
             cluster.settle();
             check(2, &error.to_be_bytes());
         }
+    });
+}
+
+/// The network settles, and the record of the first node has not kept a time that is hours ahead.
+fn assert_settles_in_time(cluster: &Cluster) {
+    cluster.settle();
+    let (gossip, clock) = call(1, |node| Ok((node.members()?, node.network_time()?))).unwrap();
+    for member in gossip.members.unwrap() {
+        assert!(
+            member.incarnation.unwrap() < clock.time.unwrap() + HOUR,
+            "{member:?}"
+        );
+    }
+}
+
+#[test]
+fn a_forced_start_spreads_no_record_with_the_time_of_its_wrong_clock() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(2, "--data");
+        cluster.kill(1);
+        cluster.set_clock(1, 12 * HOUR);
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("network_time", ms(200)));
+        cluster.start_with(1, "--force-bootstrap");
+        assert_settles_in_time(&cluster);
+    });
+}
+
+#[test]
+fn a_node_whose_time_is_set_back_in_a_restore_does_not_outbid_its_record_of_before() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(3, "--data --replicas 1");
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        for host in 1..=2 {
+            cluster.set_clock(host, 36 * HOUR);
+            cluster.start_with(host, "");
+        }
+        sleep(ms(2_000));
+        // Gossip that arrives after the third node has told the time.
+        let late = call(2, |node| node.members()).unwrap();
+        cluster.start_with(3, "");
+        cluster.settle();
+        call(1, |node| node.exchange(late)).unwrap();
+        assert_settles_in_time(&cluster);
     });
 }

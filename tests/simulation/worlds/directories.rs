@@ -3,9 +3,8 @@
 use std::fs;
 
 use crate::cluster::Cluster;
-use crate::kernel::Health;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{Link, ms, sleep};
+use crate::kernel::{Health, Link, ms, sleep};
 use crate::run::simulate;
 use crate::scene::{NO_PULLS, Scene, next_call};
 use crate::story::has_logged;

@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
-use crate::kernel::Health;
-use crate::kernel::{eventually, ms, sleep};
+use crate::kernel::Link::DelaysCalls;
+use crate::kernel::{Health, eventually, ms, set_name, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
 use crate::story::has_logged;
@@ -195,14 +195,17 @@ fn a_key_that_the_network_has_forgotten_does_not_come_back() {
 }
 
 #[test]
-fn a_network_starts_again_from_its_disks_at_other_addresses() {
-    simulate(1, || {
+fn a_network_starts_again_from_its_disks_at_other_addresses_even_by_a_late_name() {
+    simulate_seeds(2, |seed| {
+        let peer = [location(4).to_string(), "late:9900".into()];
         let (mut scene, hosts) = Scene::of::<3>("--data");
         hosts.into_iter().for_each(|host| scene.kill(host));
         for host in hosts {
             scene.move_disk(host, host + 3);
-            scene.start_with(host + 3, &format!("-h {}", location(4)));
+            scene.start_with(host + 3, &format!("-h {}", peer[seed as usize % 2]));
         }
+        sleep(ms(12_000) * (seed % 2) as u32);
+        set_name("late", 4);
         scene.settle();
         assert_eq!(scene.running(), [4, 5, 6]);
         scene.finish();
@@ -240,5 +243,16 @@ fn a_node_that_returns_keeps_calls_waiting_until_it_has_heard_the_others() {
         sleep(ms(300));
         scene.resume(slow);
         scene.finish();
+    });
+}
+
+#[test]
+fn a_node_with_few_keys_on_its_disk_returns_in_few_calls() {
+    simulate(1, || {
+        let (mut scene, [returns, other]) = Scene::of("--data");
+        scene.kill(returns);
+        scene.spoil(&[returns], &[other], DelaysCalls("pull", ms(500)));
+        scene.start(returns);
+        scene.settle();
     });
 }

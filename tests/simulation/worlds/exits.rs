@@ -1,8 +1,7 @@
 //! How a node ends, and what it says: at a first and a second signal, as the last one, or when it cannot join.
 
 use crate::cluster::{Cluster, location};
-use crate::kernel::Health;
-use crate::kernel::{Host, ms, sleep};
+use crate::kernel::{Health, Host, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::has_logged;
@@ -123,5 +122,28 @@ fn a_node_that_leaves_does_not_wait_for_a_page() {
         scene.interrupt(joins);
         sleep(ms(3_000));
         assert_eq!(scene.end(joins), Some(0));
+    });
+}
+
+#[test]
+fn a_handoff_is_not_called_complete_when_the_others_have_gone_on_without_it() {
+    simulate(1, || {
+        let (scene, [leaves, _]) = stalled_handoff();
+        scene.stop(leaves);
+        sleep(ms(15_000));
+        scene.resume(leaves);
+        assert_ends(&scene, leaves, 4, "the handoff of 2 keys is not complete");
+    });
+}
+
+#[test]
+fn a_node_leaves_while_its_network_waits_for_more_disks() {
+    simulate(1, || {
+        let (mut scene, hosts @ [leaves, stays, _]) = Scene::of("--data --replicas 1");
+        hosts.into_iter().for_each(|host| scene.cut_power(host));
+        scene.start(leaves);
+        scene.start(stays);
+        sleep(ms(3_000));
+        scene.leave(leaves);
     });
 }

@@ -95,15 +95,19 @@ fn a_load_goes_on_when_the_store_is_slower_than_a_call_may_be_and_the_last_line_
 }
 
 #[test]
-fn a_value_of_a_dump_that_has_expired_since_does_not_delete_a_newer_one() {
-    simulate(1, || {
-        Cluster::of(1, "");
+fn a_loaded_value_expires_on_time_whatever_the_clock_and_then_deletes_no_newer_one() {
+    simulate_seeds(2, |seed| {
+        Cluster::of(2, "").set_clock(kernel::host(), [3_600_000, -3_600_000][seed as usize % 2]);
         let ring = RingClient::connect(&location(1)).unwrap();
         ring.put_expiring(b"key", b"old", ms(2_000)).unwrap();
         let old = dump(&ring);
         assert!(old.starts_with("key\told\t"), "{old}");
-        ring.put(b"key", b"new").unwrap();
+        assert!(ring.delete(b"key").unwrap());
+        load(&ring, &old);
+        assert!(ring.get(b"key").unwrap().is_some());
         sleep(ms(3_000));
+        assert_eq!(ring.get(b"key").unwrap(), None);
+        ring.put(b"key", b"new").unwrap();
         load(&ring, &old);
         assert_eq!(dump(&ring), "key\tnew\n");
     });

@@ -1,8 +1,10 @@
-//! Nodes find each other, and form one network with the right ones.
+//! Nodes find each other, form one network with the right ones, and remember those that are down.
 
-use crate::cluster::{Cluster, client, location};
+use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
+
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::Link::Drops;
-use crate::kernel::{Host, ms, sleep, up_to};
+use crate::kernel::{Host, Trap, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
 
@@ -79,5 +81,67 @@ fn no_member_is_removed_in_a_short_split_or_when_a_long_one_ends() {
             sleep(ms(4_000));
             assert_eq!(hosts_that_logged("removed").len(), removals);
         }
+    });
+}
+
+#[test]
+fn nobody_joins_through_a_node_that_has_not_looked_for_its_peers_yet() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("");
+        let next_lock = || Trap::set(1, "main", "shared::State");
+        let mut main = next_lock();
+        cluster.start_with(1, &peers(&[1, 2]));
+        main.catch();
+        // Until the first lock after the start of its server.
+        while stats(1).is_none() {
+            main = next_lock();
+            main.catch();
+        }
+        cluster.start_with(2, &peers(&[1, 2]));
+        sleep(ms(1_000));
+        drop(main);
+        cluster.settle();
+        assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
+    });
+}
+
+/// Tells one of two nodes, as the other one, that host 9 is down. News of an unknown member is no rumor.
+fn tell_of_death(host: Host, forget_in: Option<i64>, has_ended: bool) {
+    let mut gossip = call(3 - host, |node| node.members()).unwrap();
+    let (location, status) = ((&location(9)).into(), Status::DOWN);
+    let dead = Member::new(Some(location), 1, status, 1, None, forget_in, has_ended);
+    gossip.members = Some(vec![dead]);
+    call(host, |node| node.exchange(gossip)).unwrap();
+}
+
+fn record_of_death(host: Host) -> Option<Member> {
+    let members = call(host, |node| node.members()).unwrap().members.unwrap();
+    members
+        .into_iter()
+        .find(|it| it.status == Some(Status::DOWN))
+}
+
+#[test]
+fn a_silent_member_is_forgotten_when_the_others_forget_it_unless_splits_stop_the_store() {
+    simulate_seeds(2, |seed| {
+        let choice = ["continue", "stop"][seed as usize % 2];
+        Cluster::of(2, &format!("--on-split {choice}"));
+        tell_of_death(1, Some(2_000), false);
+        assert!(record_of_death(1).is_some());
+        sleep(ms(4_000));
+        assert_eq!(record_of_death(1).is_some(), choice == "stop");
+    });
+}
+
+#[test]
+fn proof_of_an_end_reaches_a_node_without_a_rumor_and_outlasts_a_declaration() {
+    simulate(1, || {
+        Cluster::of(2, "");
+        tell_of_death(1, None, false);
+        tell_of_death(2, None, true);
+        let has_proof = || record_of_death(1).is_some_and(|it| it.has_ended == Some(true));
+        assert!(eventually(ms(5_000), has_proof));
+        assert!(!call(1, |node| node.declare_gone((&location(9)).into())).unwrap());
+        assert!(has_proof());
     });
 }

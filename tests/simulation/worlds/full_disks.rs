@@ -2,9 +2,9 @@
 
 use crate::cluster::{Cluster, client, stats};
 use crate::judge::Judge;
-use crate::kernel::Health;
-use crate::kernel::{ms, sleep};
+use crate::kernel::{Health, ms, sleep};
 use crate::run::simulate;
+use crate::scene::Scene;
 
 #[test]
 fn a_full_disk_refuses_only_values_also_after_a_power_cut() {
@@ -40,5 +40,20 @@ fn a_full_disk_refuses_only_values_also_after_a_power_cut() {
         sleep(ms(2_000));
         assert_eq!(accepted(), keys.len());
         judge.check();
+    });
+}
+
+#[test]
+fn a_rebalance_waits_for_room_while_reads_go_on() {
+    simulate(1, || {
+        let (mut scene, [joins, old]) = Scene::before_join("--data");
+        // More than a full disk takes in one page.
+        client(old).put(b"large", &vec![0; 15 << 20]).unwrap();
+        scene.start(joins);
+        scene.set_disk(joins, Health::Full);
+        sleep(ms(3_000));
+        assert!(stats(joins).unwrap().bytes < Some(1 << 20) && scene.read(joins).is_some());
+        scene.set_disk(joins, Health::Good);
+        scene.finish();
     });
 }

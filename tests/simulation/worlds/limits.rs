@@ -4,11 +4,16 @@ use std::fmt::Debug;
 
 use thrifty_p2p::diststore::{self, TStoreSyncClient};
 use thrifty_p2p::error::Error;
+use thrifty_p2p::locator::TBaseSyncClient;
+use thrifty_p2p::parallel::parallel_map;
 
+use super::original::their_keys;
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location, stats};
-use crate::kernel::{ms, now, sleep};
+use crate::kernel::{eventually, ms, now, sleep};
 use crate::run::simulate;
+use crate::scene::NO_PULLS;
+use crate::story::has_logged;
 
 const FULL: &str = "the memory for keys and values is full";
 
@@ -62,26 +67,35 @@ fn a_value_without_room_at_one_owner_is_refused_and_the_old_value_stays() {
 #[test]
 fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
     simulate(1, || {
-        Cluster::of(1, "");
+        let mut cluster = Cluster::of(1, "");
         // Every sixteenth id is in one shard, which these fill.
-        let nth = |n: usize| write(16 * n as i64, &(n % 512).to_string(), Some(b"old"), None);
-        for batch in 0..128 {
+        let nth = |n: usize| write(16 * n as i64, &(n % 8192).to_string(), Some(b"old"), None);
+        // A batch starts every 30 ms. Side by side they lose less time to preemption.
+        parallel_map(&Vec::from_iter(0..128), 16, |batch: &usize| {
+            sleep(ms(30 * *batch as u64).saturating_sub(now()));
             let writes = Vec::from_iter((0..512).map(|n| nth(512 * batch + n)));
             call(1, |node| node.write_many(writes)).unwrap();
-        }
+        });
         sleep(ms(100));
         let client = client(1);
         (0..64).for_each(|_| client.put(b"0", b"new").unwrap());
         // Any of the first batch may be the one that is forgotten.
-        let versions = || {
-            Vec::from_iter((0..512).map(|n| client.read(n.to_string().as_bytes()).unwrap().version))
-        };
+        let keys = Vec::from_iter((0..512).map(|n| n.to_string().into_bytes()));
+        let versions = || call(1, |node| node.fetch_many(keys.clone())).unwrap();
         let before = versions();
         // No attempt comes later.
         if now() < ms(15_000) {
             _ = call(1, |node| node.write_many((0..512).map(nth).collect()));
         }
         assert_eq!(versions(), before);
+        // A joining primary asks this node for each write.
+        cluster.spoil(&[2], &[1], NO_PULLS);
+        cluster.start(2);
+        sleep(ms(500));
+        let (key, began) = (their_keys(1).remove(0), now());
+        (0..16).for_each(|_| client.put(key.as_bytes(), b"new").unwrap());
+        assert!(now() - began < ms(3_000), "took {:?}", now() - began);
+        cluster.leave(2);
         // A write that does not tell its start is no older than any attempt.
         sleep(ms(17_000));
         assert_eq!(attempt(1, [nth(70_000)])[0].refused, None);
@@ -104,5 +118,27 @@ fn a_copy_with_a_key_that_no_disk_takes_is_rejected_even_if_it_must_be_kept() {
             node.replicate(primary, vec![copy], id, 0)
         });
         assert!(format!("{told:?}").contains("at most 65531"), "{told:?}");
+    });
+}
+
+#[test]
+fn a_put_that_has_no_room_to_wait_leaves_the_earlier_one_of_its_key() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(2, "--data");
+        (1..=2).for_each(|host| cluster.cut_power(host));
+        cluster.start(1);
+        sleep(ms(1_000));
+        // 64 MiB may wait. The last puts shrink the ballast, which is costly to write.
+        let lengths = [1, 16 << 20, 16 << 20, 16 << 20, 16 << 20, 2, 2, 2];
+        for (key, length) in "abcdabcd".bytes().zip(lengths) {
+            call(1, |node| {
+                node.put(vec![key], vec![0; length]).and(node.ping())
+            })
+            .unwrap();
+        }
+        assert!(has_logged(1, "too many puts wait"));
+        cluster.start(2);
+        cluster.settle();
+        assert!(eventually(ms(5_000), || client(1).get(b"a").unwrap() == Some(vec![0])));
     });
 }

@@ -1,11 +1,12 @@
 //! Keys move while something else happens.
 
+use thrifty_p2p::client::Conditional;
 use thrifty_p2p::diststore::Phase;
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{Link, any, eventually, ms, sleep, up_to};
+use crate::kernel::{Link, any, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call, owners};
 use crate::workload::Workload;
@@ -307,6 +308,13 @@ fn a_key_that_has_returned_with_a_disk_is_deleted_before_it_has_moved() {
         scene.spoil(&[owner], &[other], NO_PULLS);
         scene.start(owner);
         sleep(ms(3_000));
+        // A condition shows no more than a read.
+        let (client, key) = (client(owner), scene.key.as_bytes());
+        let told = client.put_if(key, b"", 1).unwrap();
+        assert_eq!(
+            told,
+            Conditional::Differs(client.read(key).unwrap().version)
+        );
         scene.delete(owner);
         scene.finish();
     });
@@ -331,5 +339,26 @@ fn a_whole_zone_that_dies_loses_no_acknowledged_write() {
         }
         assert_eq!(cluster.running(), [1, 2, 3, 4]);
         workload.finish(&cluster);
+    });
+}
+
+#[test]
+fn a_slow_page_is_followed_by_no_long_pause_while_clients_keep_its_source_busy() {
+    simulate(1, || {
+        let (mut scene, [joins, old]) = Scene::before_join("");
+        (0..6).for_each(|key| client(old).put(&[key], &vec![0; 530_000]).unwrap());
+        let began = now();
+        for _ in 0..8 {
+            scene.begin(&[old], move |_, client, key| {
+                while now() < began + ms(2_000) {
+                    client.get(key.as_bytes()).unwrap();
+                    sleep(ms(15));
+                }
+            });
+        }
+        scene.spoil(&[joins], &[old], DelaysCalls("pull", ms(400)));
+        scene.start(joins);
+        scene.settle();
+        assert!(now() - began < ms(10_000), "took {:?}", now() - began);
     });
 }

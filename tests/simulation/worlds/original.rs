@@ -9,10 +9,11 @@ use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::sys::simulated::net::listen;
 
 use crate::attempts::{attempt, write};
-use crate::cluster::{call, client, location};
-use crate::kernel::Health;
+use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{self, Host, Link, ProcessId, address_of, below, eventually, ms, now, sleep};
+use crate::kernel::{
+    self, Health, Host, Link, ProcessId, address_of, below, eventually, ms, now, sleep,
+};
 use crate::legacy_handler::{Handler, STORE};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, owners};
@@ -150,7 +151,7 @@ fn a_write_that_was_refused_beside_the_original_does_not_run_when_that_is_gone()
 }
 
 /// So many keys that belong to the second of two hosts.
-fn their_keys(count: usize) -> Vec<String> {
+pub fn their_keys(count: usize) -> Vec<String> {
     let keys = (0..).map(|number| format!("theirs{number}"));
     keys.filter(|key| owners::<2>(key)[0] == 2)
         .take(count)
@@ -323,5 +324,34 @@ fn two_of_ours_that_are_left_among_many_originals_stay_settled_and_serve() {
             assert!(scene.put(stays) && scene.read(stays).is_some() && now() - began < ms(500));
             sleep(ms(500));
         }
+    });
+}
+
+#[test]
+fn an_empty_put_replaces_no_value_before_the_store_has_heard_of_the_first_original() {
+    simulate(1, || {
+        let (scene, [_, ours]) = Scene::before_join("");
+        let threads = ["events", "legacy"].map(|it| kernel::Trap::set(ours, it, "doubts::Doubts"));
+        join_original(&scene);
+        call(ours, |node| node.put(scene.key.clone().into(), Vec::new())).unwrap();
+        sleep(ms(500));
+        drop(threads);
+        assert_eq!(scene.read(ours), Some(Some(1)));
+    });
+}
+
+#[test]
+fn stores_that_return_apart_to_a_network_that_the_original_has_founded_become_one() {
+    simulate(1, || {
+        let (mut cluster, original) = (Cluster::new("--data"), Original::start(3, None));
+        (1..=2).for_each(|host| cluster.start_with(host, &format!("-h {}", location(3))));
+        sleep(ms(4_000));
+        kernel::kill(original.process);
+        (1..=2).for_each(|host| cluster.kill(host));
+        cluster.split(&[1], Rejects);
+        (1..=2).for_each(|host| cluster.start_with(host, ""));
+        sleep(ms(1_000));
+        cluster.heal();
+        cluster.settle();
     });
 }

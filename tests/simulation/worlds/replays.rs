@@ -1,11 +1,13 @@
 //! A primary dies between the copies of a write, and its successor writes the key before the replay arrives.
 
 use thrifty_p2p::client::{Conditional, Versioned};
+use thrifty_p2p::diststore::Write;
 
+use crate::attempts::{attempt, write};
 use crate::cluster::client;
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, Host, ProcessId, any, below, ms, now, one_in, sleep, up_to};
+use crate::kernel::{self, Health, Host, ProcessId, any, below, ms, now, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
 
@@ -142,5 +144,71 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
         scene.start(joins);
         scene.wait_for_calls();
         scene.finish();
+    });
+}
+
+#[test]
+fn a_plain_put_skips_a_write_only_if_it_is_undone() {
+    simulate_seeds(2, |seed| {
+        let (scene, hosts @ [_, next, _, last]) = Scene::of("--data");
+        let is_undone = seed % 2 == 1;
+        let (writer, _) = orphan(&scene, hosts);
+        scene.set_disk(last, [Health::Good, Health::Full][usize::from(is_undone)]);
+        sleep(ms(3_000));
+        assert_eq!(scene.put(next), !is_undone);
+        scene.set_disk(last, Health::Good);
+        scene.heal();
+        sleep(ms(3_000));
+        kernel::resume(writer);
+        scene.wait_for_calls();
+        assert_eq!(scene.read(next), Some(Some(if is_undone { 2 } else { 3 })));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_is_made_by_its_retry_if_only_the_node_that_replays_it_has_seen_it_skipped() {
+    simulate(1, || {
+        let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
+        let (writer, before) = orphan(&scene, hosts);
+        sleep(ms(2_000));
+        scene.spoil(&[next, has_it], &[last], NO_COPIES);
+        scene.begin(&[has_it], move |judge, at, key| {
+            judge.swap(at, key, Some(&before))
+        });
+        sleep(ms(600));
+        scene.kill(next);
+        sleep(ms(3_000));
+        scene.heal();
+        scene.settle();
+        kernel::resume(writer);
+        scene.finish();
+    });
+}
+
+#[test]
+fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
+    simulate(1, || {
+        let (scene, [dies, next, hangs, last]) = Scene::of("");
+        let first = write(1, &scene.key, Some(b"99"), None);
+        let (result, is_retry) = (attempt(dies, [first.clone()]), Some(true));
+        scene.stop(hangs);
+        // The replay of that write arrives after its outcome.
+        scene.spoil(&[next, last], &[hangs], DelaysCalls("replicate", ms(4_000)));
+        scene.kill(dies);
+        scene.write_neighbor(next);
+        scene.heal();
+        // A further copy comes between the pages of its two sources.
+        scene.spoil(&[hangs], &[last], DelaysCalls("pull", ms(3_000)));
+        let replay = kernel::Trap::set(hangs, "stalled", "");
+        scene.resume(hangs);
+        sleep(ms(2_000));
+        assert!(scene.put(next));
+        drop(replay);
+        scene.settle();
+        scene.kill(next);
+        scene.kill(last);
+        scene.settle();
+        assert_eq!(attempt(hangs, [Write { is_retry, ..first }]), result);
     });
 }

@@ -5,9 +5,8 @@ use thrifty_p2p::parallel::parallel_map;
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client, stats};
 use crate::judge::Judge;
-use crate::kernel::Health;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{self, Host, ProcessId, eventually, ms, sleep, up_to};
+use crate::kernel::{self, Health, Host, ProcessId, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
 
@@ -49,9 +48,9 @@ fn repeat(scene: Scene, writer: ProcessId) {
 
 #[test]
 fn a_write_is_not_run_again_by_its_primary() {
-    simulate(2, || {
+    simulate_seeds(2, |seed| {
         let (scene, hosts) = Scene::of::<1>("");
-        let writer = lose_reply(&scene, &hosts, Judge::put);
+        let writer = lose_acknowledgement(&scene, &hosts, seed);
         repeat(scene, writer);
     });
 }

@@ -3,13 +3,14 @@
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::store::placement::Key;
 
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;
 use crate::kernel::Link::{Delays, DelaysCalls, Rejects};
-use crate::kernel::{ms, now, sleep, up_to};
+use crate::kernel::{eventually, ms, now, sleep, up_to};
 use crate::run::simulate;
-use crate::scene::{Scene, next_call, owners};
+use crate::scene::{CLIENT, Scene, next_call, owners};
 use crate::story::has_logged;
 
 #[test]
@@ -99,5 +100,62 @@ fn a_leaving_node_refuses_no_call_in_its_last_moments() {
         scene.heal();
         assert_eq!(scene.wait_for_end(leaves), 0);
         scene.finish();
+    });
+}
+
+#[test]
+fn the_retry_of_a_write_does_not_wait_for_that_of_a_slow_primary() {
+    simulate(1, || {
+        let (scene, [slow, quick, other]) = Scene::of("");
+        let mut keys = (0..).map(|number| format!("quick{number}"));
+        let key = keys.find(|key| owners::<3>(key)[0] == quick).unwrap();
+        scene.spoil(
+            &[quick],
+            &[slow],
+            DelaysCalls("write_as_primary", ms(60_000)),
+        );
+        scene.begin(&[quick], Judge::put);
+        sleep(ms(3_300));
+        // The second one finds the key locked.
+        scene.spoil(&[quick], &[other], DelaysCalls("replicate", ms(300)));
+        let began = now();
+        parallel_map(&[0, 100], 2, |delay| {
+            sleep(ms(*delay));
+            scene.judge.put(&client(quick), &key).unwrap();
+        });
+        assert!(now() - began < ms(2_000), "took {:?}", now() - began);
+    });
+}
+
+#[test]
+fn many_batches_for_a_slow_primary_hold_up_no_early_one_for_another() {
+    simulate(1, || {
+        let (scene, [slow, quick]) = Scene::of("--replicas 1");
+        // Keys are sent in their order. Each fills a batch, and eight go at a time.
+        let key_at = |(nth, host)| {
+            let mut keys = (0..).map(|number| format!("{nth}-{number}"));
+            keys.find(|key| owners::<2>(key)[0] == host).unwrap()
+        };
+        let keys = Vec::from_iter(
+            (0..10)
+                .zip([slow, quick].into_iter().chain([slow; 8]))
+                .map(key_at),
+        );
+        let early = keys[1].clone();
+        scene.spoil(
+            &[CLIENT],
+            &[slow],
+            DelaysCalls("write_as_primary", ms(60_000)),
+        );
+        scene.begin(&[quick], move |_, _, _| {
+            let writes = keys
+                .iter()
+                .map(|it| (Key::new(it.as_bytes()), Some(vec![0; 530_000].into())));
+            RingClient::connect(&location(quick))?.write_many(&Vec::from_iter(writes))
+        });
+        assert!(eventually(ms(2_000), || client(quick)
+            .get(early.as_bytes())
+            .unwrap()
+            .is_some()));
     });
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::kernel::Health;
-use crate::kernel::{self, Link, ms, sleep};
+use crate::kernel::{self, Health, Link, ms, sleep};
 use crate::run::{runs, simulate};
 use crate::story::has_logged;
 use crate::workload::Workload;

@@ -155,7 +155,6 @@ fn the_larger_side_serves_within_five_seconds() {
             (0..9).for_each(|key| _ = client(nodes).delete(&[key]).unwrap())
         });
         assert_serve(larger, FAILOVER);
-        sleep(ms(4_000));
         let began = now();
         assert_waits(1, nodes);
         assert!(now() - began < ms(2_000), "a refusal needs no wait");
