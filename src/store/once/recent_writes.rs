@@ -13,6 +13,7 @@
 //! so must not find the condition met. The primary remembers it; if earlier attempts may have gone
 //! to other processes, all owners do before the caller is told.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
 use crate::store::types::ATTEMPT_LIFETIME_MS;
@@ -253,8 +254,14 @@ impl Shard {
             point,
             is_confirmed: false,
         };
-        if self.known.insert(id, record).is_none() {
-            self.order.push_back((at, id));
+        match self.known.entry(id) {
+            // A late copy of the same write leaves it confirmed.
+            Entry::Occupied(known) if known.get().recall == recall => (),
+            Entry::Occupied(mut known) => _ = known.insert(record),
+            Entry::Vacant(new) => {
+                new.insert(record);
+                self.order.push_back((at, id));
+            }
         }
     }
 

@@ -150,9 +150,13 @@ impl UnfinishedCopies {
 impl Copies {
     /// A copy of this write is in the table. One of the same number replaces it: an undo.
     /// False if the write is known to be finished.
-    pub fn add(&mut self, sequence: i64, copy: UnfinishedCopy) -> bool {
+    pub fn add(&mut self, sequence: i64, mut copy: UnfinishedCopy) -> bool {
         let is_unfinished = sequence >= self.finished;
         if is_unfinished {
+            // A replay comes again without its id if its write was skipped. The id is needed to forget that here.
+            let before = self.by_sequence.get(&sequence);
+            let same = before.filter(|before| before.version == copy.version);
+            copy.id = copy.id.or(same.and_then(|same| same.id));
             self.by_sequence.insert(sequence, copy);
         }
         is_unfinished

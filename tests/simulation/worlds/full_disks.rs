@@ -45,6 +45,7 @@ fn a_full_disk_refuses_only_values_also_after_a_power_cut() {
 
 #[test]
 fn a_rebalance_waits_for_room_while_reads_go_on() {
+    long_test!();
     simulate(1, || {
         let (mut scene, [joins, old]) = Scene::before_join("--data");
         // More than a full disk takes in one page.
