@@ -184,6 +184,8 @@ struct RebalanceStatus {
     13: optional Saved saved,
     /** The operator does not want to wait for missing members. */
     14: optional bool is_forced,
+    /** In place of `saved` if that has no placement yet. An older node could take it for the newest one. */
+    15: optional Saved saved_in_join,
 }
 
 /** The placements of an admitted node, oldest first. */

@@ -1523,10 +1523,12 @@ pub struct RebalanceStatus {
   pub saved: Option<Saved>,
   /// The operator does not want to wait for missing members.
   pub is_forced: Option<bool>,
+  /// In place of `saved` if that has no placement yet. An older node could take it for the newest one.
+  pub saved_in_join: Option<Saved>,
 }
 
 impl RebalanceStatus {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, stops_on_split: F11, settlement: F12, saved: F13, is_forced: F14) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F11: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, stops_on_split: F11, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F11: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>> {
     RebalanceStatus {
       sender: sender.into(),
       placement_id: placement_id.into(),
@@ -1542,6 +1544,7 @@ impl RebalanceStatus {
       settlement: settlement.into(),
       saved: saved.into(),
       is_forced: is_forced.into(),
+      saved_in_join: saved_in_join.into(),
     }
   }
 }
@@ -1563,6 +1566,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_12: Option<i64> = None;
     let mut f_13: Option<Saved> = None;
     let mut f_14: Option<bool> = None;
+    let mut f_15: Option<Saved> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -1632,6 +1636,10 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_bool()?;
           f_14 = Some(val);
         },
+        15 => {
+          let val = Saved::read_from_in_protocol(i_prot)?;
+          f_15 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -1654,6 +1662,7 @@ impl TSerializable for RebalanceStatus {
       settlement: f_12,
       saved: f_13,
       is_forced: f_14,
+      saved_in_join: f_15,
     };
     Ok(ret)
   }
@@ -1734,6 +1743,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.saved_in_join {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 15))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -1756,6 +1770,7 @@ impl Default for RebalanceStatus {
       settlement: Some(0),
       saved: None,
       is_forced: Some(false),
+      saved_in_join: None,
     }
   }
 }

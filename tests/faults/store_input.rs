@@ -152,6 +152,7 @@ fn status_of(sender: impl Into<Option<NodeId>>, placement_ids: Vec<i64>) -> Reba
         None,
         None,
         None,
+        None,
     )
 }
 

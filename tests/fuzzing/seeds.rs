@@ -100,6 +100,7 @@ fn status() -> RebalanceStatus {
         7,
         saved(),
         true,
+        saved(),
     )
 }
 

@@ -63,7 +63,7 @@ impl Rebalance {
     /// Starts a list if no peer is admitted, with the number of copies that any of them requires. A node
     /// that has adopted a list must not: it may have confirmed a member that is admitted with that list.
     pub(super) fn bootstrap_if_no_member_did(&mut self) {
-        let has_met = self.had_peers || self.recovered().is_some();
+        let has_met = self.had_peers || self.newest_saved().is_some();
         let may_start = self.has_joined && has_met && self.is_first_without_list();
         if self.is_admitted || !may_start {
             return;

@@ -41,10 +41,12 @@ impl Rebalance {
         self.changes += 1;
     }
 
-    /// What the node tells of its directory while it is not admitted.
+    /// What the node tells of its directory while it is not admitted. One that ended in its first join has
+    /// no placement, but the others may have switched to one with it.
     pub(super) fn recovered(&self) -> Option<Saved> {
         let storage = self.storage.as_ref().filter(|_| !self.is_admitted)?;
-        Some(storage.saved.clone()).filter(|saved| saved.placement.is_some())
+        let has_keys = |saved: &Saved| saved.placement.is_some() || !saved.processes.is_empty();
+        Some(storage.saved.clone()).filter(has_keys)
     }
 
     pub(crate) fn is_forced(&self) -> bool {
@@ -98,6 +100,7 @@ impl Rebalance {
             .values()
             .filter_map(|status| status.recovered.clone());
         let all = self.recovered().into_iter().chain(statuses);
+        let all = all.filter(|saved| saved.placement.is_some());
         all.max_by_key(|saved| saved.switch_number)
     }
 
@@ -178,8 +181,9 @@ impl Rebalance {
                     Some(_) => is_young && is_from_before && (is_as_new || is_recent),
                 }
             };
-            let has_keys = saved.placement.is_some();
-            let is_all = has_keys && restored.as_ref().is_some_and(is_one_of);
+            let has_keys =
+                |from: &&Restored| saved.placement.is_some() || saved.is_of(&from.placement);
+            let is_all = restored.as_ref().filter(has_keys).is_some_and(is_one_of);
             storage.must_reload = if is_all {
                 Some(Reload::All)
             } else {

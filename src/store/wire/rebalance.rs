@@ -45,6 +45,12 @@ impl From<wire::Phase> for Phase {
 
 impl From<&RebalanceStatus> for wire::RebalanceStatus {
     fn from(status: &RebalanceStatus) -> wire::RebalanceStatus {
+        let saved = |has_placement| {
+            let recovered = status.recovered.as_ref();
+            recovered
+                .filter(|saved| saved.placement.is_some() == has_placement)
+                .map(Into::into)
+        };
         wire::RebalanceStatus {
             sender: Some((&status.sender).into()),
             placement_id: Some(status.placement_id as i64),
@@ -58,7 +64,8 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             gave_up: Some(status.is_receiver_gone),
             stops_on_split: status.stops_on_split,
             settlement: Some(status.switch_number as i64),
-            saved: status.recovered.as_ref().map(Into::into),
+            saved: saved(true),
+            saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
         }
     }
@@ -82,7 +89,11 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             is_receiver_gone: status.gave_up.unwrap_or(false),
             stops_on_split: status.stops_on_split,
             switch_number: status.settlement.unwrap_or(0) as u64,
-            recovered: status.saved.map(Saved::try_from).transpose()?,
+            recovered: status
+                .saved
+                .or(status.saved_in_join)
+                .map(Saved::try_from)
+                .transpose()?,
             is_forced: status.is_forced.unwrap_or(false),
         })
     }

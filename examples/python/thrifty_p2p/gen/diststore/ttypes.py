@@ -412,6 +412,7 @@ class RebalanceStatus(TBase):
      - settlement: Larger for a later read placement.
      - saved: What a node that is not admitted has in its directory; absent without one.
      - is_forced: The operator does not want to wait for missing members.
+     - saved_in_join: In place of `saved` if that has no placement yet. An older node could take it for the newest one.
 
     """
 
@@ -430,10 +431,11 @@ class RebalanceStatus(TBase):
         'settlement',
         'saved',
         'is_forced',
+        'saved_in_join',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -448,6 +450,7 @@ class RebalanceStatus(TBase):
         self.settlement = settlement
         self.saved = saved
         self.is_forced = is_forced
+        self.saved_in_join = saved_in_join
 
 
 class PlacementHistory(TBase):
@@ -1249,6 +1252,7 @@ RebalanceStatus.thrift_spec = (
     (12, TType.I64, 'settlement', None, None, ),  # 12
     (13, TType.STRUCT, 'saved', [Saved, None], None, ),  # 13
     (14, TType.BOOL, 'is_forced', None, None, ),  # 14
+    (15, TType.STRUCT, 'saved_in_join', [Saved, None], None, ),  # 15
 )
 all_structs.append(PlacementHistory)
 PlacementHistory.thrift_spec = (
