@@ -15,6 +15,8 @@ struct Catch {
     /// The arguments of [`Trap::set`]. None when no more threads are caught.
     wanted: Option<(Host, &'static str, &'static str)>,
     threads: Vec<ThreadId>,
+    /// A thread that was let go, and how many locks it may still pass.
+    stepping: Option<(ThreadId, usize)>,
 }
 
 /// Its threads go on when it is dropped.
@@ -23,9 +25,11 @@ pub struct Trap(usize);
 impl Trap {
     /// For the threads of a host whose name begins so, and the locks with that in the name of what they guard.
     pub fn set(host: Host, thread: &'static str, guarded: &'static str) -> Trap {
-        let (mut traps, wanted) = (TRAPS.lock().unwrap(), Some((host, thread, guarded)));
-        let threads = Vec::new();
-        traps.push(Catch { wanted, threads });
+        let mut traps = TRAPS.lock().unwrap();
+        traps.push(Catch {
+            wanted: Some((host, thread, guarded)),
+            ..Catch::default()
+        });
         Trap(traps.len() - 1)
     }
 
@@ -39,6 +43,15 @@ impl Trap {
         let wanted = TRAPS.lock().unwrap()[self.0].wanted.take();
         assert!(is_caught, "no thread comes to {wanted:?}");
         log::info!("has preempted {wanted:?}");
+    }
+
+    /// Lets the thread that was caught pass so many locks of any kind.
+    pub fn step(&self, locks: usize) {
+        log::info!("lets it pass {locks} locks");
+        let trap = &mut TRAPS.lock().unwrap()[self.0];
+        let thread = trap.threads.remove(0);
+        trap.stepping = Some((thread, locks));
+        state().scheduler.wake(thread);
     }
 }
 
@@ -62,7 +75,14 @@ pub fn pass(guarded: &str) {
                 .starts_with(thread)
     };
     let mut traps = TRAPS.lock().unwrap();
-    if let Some(trap) = traps.iter_mut().find(|it| it.wanted.is_some_and(is_wanted)) {
+    let catches = |trap: &mut Catch| match &mut trap.stepping {
+        Some((thread, locks)) if *thread == me() => {
+            *locks = locks.saturating_sub(1);
+            *locks == 0
+        }
+        _ => trap.wanted.is_some_and(is_wanted),
+    };
+    if let Some(trap) = traps.iter_mut().find_map(|it| catches(it).then_some(it)) {
         trap.threads.push(me());
         drop(traps);
         block(state(), Wait::Time, Duration::MAX);

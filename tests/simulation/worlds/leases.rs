@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, client, location};
+use crate::cluster::{Cluster, client, stats};
 use crate::kernel::Link::{self, DelaysCalls, Drops};
-use crate::kernel::{Host, any, below, eventually, ms, now, sleep, up_to, wait_for_call};
+use crate::kernel::{Host, any, below, ms, now, sleep, up_to, wait_for_call};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
-use crate::story::has_logged;
 use crate::workload::Workload;
 
 const STOP: &str = "--on-split stop";
 /// A node still gets its grants, but the others have no contact with it.
-const NO_REPORTS: Link = DelaysCalls("report", ms(60_000));
+const NO_REPORTS: Link = DelaysCalls("report", ms(12_000));
 
 #[test]
 fn a_grant_that_has_waited_while_a_node_hung_is_no_lease() {
@@ -34,18 +33,20 @@ fn a_grant_that_has_waited_while_a_node_hung_is_no_lease() {
 #[test]
 fn a_node_that_only_the_others_do_not_reach_is_dropped_when_its_lease_is_over() {
     simulate_seeds(3, |seed| {
-        let (mut scene, [cut, next, last]) = Scene::of(STOP);
+        let (scene, [cut, next, third, last]) = Scene::of(STOP);
         sleep(ms(3_000));
-        scene.spoil(&[next, last], &[cut], NO_REPORTS);
+        let placement = || stats(next).unwrap().placement_id;
+        let before = placement();
+        scene.spoil(&[next, third, last], &[cut], NO_REPORTS);
         sleep(ms(1_900));
         if seed % 3 == 0 {
-            assert!(eventually(ms(5_000), || has_logged(next, "on 2 members")));
+            sleep(ms(4_000));
+            assert!(placement() != before);
         }
-        // In the next epoch the others have granted nothing.
-        scene.spoil(&[4], &[cut], Drops);
         scene.split(&[cut], Drops);
         if seed % 3 == 1 {
-            scene.start_with(4, &format!("-h {}", location(next)));
+            // In the next epoch the others have granted nothing.
+            scene.interrupt(last);
         }
         assert!(scene.put(next));
         assert_eq!(scene.read(cut), None);
@@ -56,15 +57,13 @@ fn a_node_that_only_the_others_do_not_reach_is_dropped_when_its_lease_is_over() 
 #[test]
 fn an_owner_without_a_lease_answers_no_member_that_still_has_one() {
     simulate(1, || {
-        let (scene, [owner, next, _, _, asks]) = Scene::of(STOP);
-        let larger = Vec::from_iter((1..=5).filter(|host| ![owner, asks].contains(host)));
-        sleep(ms(3_000));
-        for host in [owner, asks] {
-            scene.spoil(&[host], &larger, Drops);
-            scene.spoil(&larger, &[host], Drops);
-            sleep(ms(if host == owner { 2_100 } else { 0 }));
+        let (scene, [owner, second, third, fourth, asks]) = Scene::of(STOP);
+        for (host, after) in [(owner, 3_000), (asks, 2_100)] {
+            sleep(ms(after));
+            scene.spoil(&[host], &[second, third, fourth], NO_REPORTS);
+            scene.spoil(&[second, third, fourth], &[host], NO_REPORTS);
         }
-        assert!(scene.put(next));
+        assert!(scene.put(second));
         assert_eq!(scene.read(asks), None);
         scene.finish();
     });
@@ -93,7 +92,7 @@ fn storm(cluster: &mut Cluster, hosts: &[Host]) {
 
 #[test]
 fn promises_hold_while_decisions_are_interrupted() {
-    simulate(2, || {
+    simulate(crate::long::amount(2, 12), || {
         let mut cluster = Cluster::of(any(&[3, 3, 4, 5]), &format!("{STOP} --data"));
         let hosts = cluster.running();
         let workload = Workload::start(&cluster, Duration::ZERO);

@@ -3,10 +3,10 @@
 use thrifty_p2p::diststore::{Phase, TStoreSyncClient};
 
 use crate::attempts::write;
-use crate::cluster::{call, stats};
+use crate::cluster::{call, client, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Rejects};
-use crate::kernel::{self, Trap, eventually, ms, sleep};
+use crate::kernel::{self, Trap, any, below, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 
@@ -145,5 +145,44 @@ fn a_node_that_leaves_does_not_wait_for_a_page_that_it_was_about_to_ask_for() {
         drop(mover);
         sleep(ms(2_000));
         assert_eq!(scene.end(joins), Some(0));
+    });
+}
+
+#[test]
+fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
+    simulate(8, || {
+        let options = any(&["--replicas 1", "--replicas 2", "--data", "--on-split stop"]);
+        let (mut scene, [joins, primary, next, _]) = Scene::before_join(options);
+        let before = scene.judge.read(&client(primary), &scene.key).unwrap();
+        let begin_any = |scene: &Scene, host| {
+            let (before, kind) = (before.clone(), below(4));
+            scene.begin(&[host], move |judge, at, key| match kind {
+                0 => _ = judge.read(at, key),
+                1 => _ = judge.put(at, key),
+                2 => _ = judge.delete(at, key),
+                _ => _ = judge.swap(at, key, Some(&before)),
+            });
+        };
+        // At the primary, or where its copy arrives.
+        let trap = Trap::set(any(&[primary, primary, next]), "connection", "Routing");
+        begin_any(&scene, primary);
+        if eventually(ms(100), || trap.has_caught()) {
+            trap.catch();
+            trap.step(below(any(&[20, 100])));
+        }
+        sleep(ms(100));
+        match below(if options == "--replicas 1" { 2 } else { 3 }) {
+            0 => scene.start(joins),
+            1 => scene.interrupt(primary),
+            _ => scene.stop(primary),
+        }
+        sleep(ms(any(&[300, 4_500])));
+        begin_any(&scene, next);
+        sleep(up_to(any(&[3, 1_000])));
+        scene.resume(primary);
+        sleep(up_to(any(&[1, 1_000])));
+        drop(trap);
+        sleep(ms(3_000));
+        scene.finish();
     });
 }

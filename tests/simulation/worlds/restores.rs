@@ -1,8 +1,10 @@
 //! A whole network starts again from its disks.
 
+use std::fs;
+
 use crate::cluster::client;
 use crate::judge::Judge;
-use crate::kernel::{self, ms, sleep};
+use crate::kernel::{self, Health, any, ms, one_in, sleep, up_to};
 use crate::run::simulate;
 use crate::scene::{NO_COPIES, Scene, next_call};
 
@@ -27,6 +29,30 @@ fn a_node_that_has_gone_on_alone_knows_that_after_a_power_cut() {
         scene.settle();
         scene.cut_power(last);
         scene.start_with(last, "");
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
+    simulate(4, || {
+        let options = any(&["", "--replicas 1", "--replicas 1 --on-split stop"]);
+        let (mut scene, [joins, old]) = Scene::before_join(&format!("--data {options}"));
+        scene.start(joins);
+        // The joiner stays in the step that it has reached.
+        while !fs::exists(format!("{joins}/node.json")).unwrap() && !one_in(20) {
+            next_call("rebalance_status");
+        }
+        scene.set_disk(joins, Health::Stalled);
+        if one_in(3) {
+            scene.interrupt(old);
+        }
+        sleep(up_to(any(&[10, 1_000, 1_000])));
+        scene.cut_power(joins);
+        scene.cut_power(old);
+        scene.set_disk(joins, Health::Good);
+        scene.start(old);
+        scene.start(joins);
         scene.finish();
     });
 }
