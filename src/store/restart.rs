@@ -123,9 +123,16 @@ impl Restart {
     }
 
     /// The last placement that this node read by before it stopped.
-    pub fn saved_placement(&self) -> Option<&Arc<Placement>> {
+    fn saved_placement(&self) -> Option<&Arc<Placement>> {
         let state = self.directory.as_ref()?.state()?;
         state.saved.placement.as_ref()
+    }
+
+    /// Has this node been a member? Then it starts no new store, even if it ended in its first join and
+    /// knows no placement, unless it is forced to.
+    pub fn is_returning(&self) -> bool {
+        let has_state = self.directory.as_ref().and_then(Directory::state).is_some();
+        self.saved_placement().is_some() || (has_state && !self.view.rebalance().is_forced())
     }
 
     /// Looks for the members that this node knew, and for these peers. Called before it joins.
@@ -152,8 +159,13 @@ impl Restart {
             }
         }
         let saved = self.saved_placement();
-        if saved.is_some() {
+        if self.is_returning() {
             self.view.node.set_returning();
+            if saved.is_none() {
+                info!(
+                    "this node ended while it joined: it waits for a member (see -h, --force-bootstrap)"
+                );
+            }
         }
         let known = saved.iter().flat_map(|placement| placement.members());
         let known = known.map(|node| &node.location);

@@ -133,7 +133,7 @@ impl LocatorHandler for StoreHandler {
             self.view.node.wait_until_published(Duration::from_secs(10));
             self.members.update_rebalance();
         }
-        let is_new = bootstrapped && self.restart.saved_placement().is_none();
+        let is_new = bootstrapped && !self.restart.is_returning();
         if is_new {
             self.restart.bootstrap();
         }
