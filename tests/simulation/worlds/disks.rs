@@ -112,6 +112,15 @@ fn a_disk_that_fails_or_stalls_ends_its_node_and_the_others_go_on() {
 }
 
 #[test]
+fn a_write_whose_sync_fails_at_its_only_owner_is_not_acknowledged() {
+    simulate(1, || {
+        let (scene, [host]) = Scene::of("--data");
+        scene.set_disk(host, Health::Failing);
+        assert!(!scene.put(host));
+    });
+}
+
+#[test]
 fn a_pause_of_the_process_is_no_fault_of_its_disk() {
     simulate(1, || {
         let (scene, [host]) = Scene::of("--data");

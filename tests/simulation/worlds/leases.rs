@@ -69,6 +69,24 @@ fn an_owner_without_a_lease_answers_no_member_that_still_has_one() {
     });
 }
 
+#[test]
+fn a_majority_of_joiners_waits_for_the_member_that_has_the_keys() {
+    simulate(1, || {
+        let (mut scene, [first]) = Scene::of(STOP);
+        scene.spoil(
+            &[2, 3],
+            &[first],
+            DelaysCalls("rebalance_status", ms(9_000)),
+        );
+        (2..=3).for_each(|host| scene.start(host));
+        sleep(ms(2_000));
+        scene.split(&[first], Drops);
+        sleep(ms(4_000));
+        assert_eq!(scene.read(2), None);
+        scene.finish();
+    });
+}
+
 /// Every link changes several times a second, mostly in the middle of a decision.
 fn storm(cluster: &mut Cluster, hosts: &[Host]) {
     wait_for_call("report", ms(300));

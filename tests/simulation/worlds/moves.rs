@@ -141,6 +141,7 @@ fn a_key_on_the_other_side_of_a_split_is_not_missing_even_at_a_node_that_joins()
         scene.start_with(4, &format!("-h {}", crate::cluster::location(other)));
         sleep(ms(1_000));
         assert_eq!([scene.read(other), scene.read(4)], [None; 2]);
+        assert!(scene.judge.list(&client(other)).is_err());
         scene.finish();
     });
 }

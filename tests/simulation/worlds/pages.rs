@@ -4,7 +4,7 @@ use crate::cluster::client;
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{Trap, ms, sleep};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
 
 #[test]
@@ -22,10 +22,13 @@ fn a_last_page_from_before_the_death_of_another_source_does_not_count() {
 
 #[test]
 fn a_listing_shows_no_write_that_only_one_owner_has() {
-    simulate(1, || {
+    simulate_seeds(2, |seed| {
         let (scene, [dies, next, last]) = Scene::of("");
         scene.spoil(&[dies, next], &[last], NO_COPIES);
-        scene.begin(&[dies], Judge::put);
+        match seed % 2 {
+            0 => scene.begin(&[dies], Judge::put),
+            _ => scene.begin(&[dies], Judge::delete),
+        };
         next_call("replicate");
         sleep(ms(100));
         let replays = Trap::set(next, "stalled writes", "Copies");

@@ -1,13 +1,17 @@
 //! A primary dies between the copies of a write, and its successor writes the key before the replay arrives.
 
 use thrifty_p2p::client::{Conditional, Versioned};
-use thrifty_p2p::diststore::Write;
+use thrifty_p2p::diststore::{Copy, TStoreSyncClient, Write};
+use thrifty_p2p::store::versions::{next_version, written_at};
 
 use crate::attempts::{attempt, write};
-use crate::cluster::client;
+use crate::cluster::{call, client, location};
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, Health, Host, ProcessId, any, below, ms, now, one_in, sleep, up_to};
+use crate::kernel::{
+    self, Health, Host, Link, ProcessId, any, below, ms, now, one_in, sleep, up_to,
+};
+use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
 
@@ -210,5 +214,70 @@ fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
         scene.kill(last);
         scene.settle();
         assert_eq!(attempt(hangs, [Write { is_retry, ..first }]), result);
+    });
+}
+
+#[test]
+fn a_replay_that_meets_a_conditional_write_is_not_read_before_it() {
+    simulate_seeds(2, |seed| {
+        let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
+        let (writer, before) = orphan(&scene, hosts);
+        sleep(ms(500));
+        // It has read the key, and has no version yet or has sent no copy.
+        let trap = (seed % 2 == 0).then(|| kernel::Trap::set(next, "", "Numbers"));
+        scene.begin(&[next], move |judge, at, key| {
+            judge.swap(at, key, Some(&before))
+        });
+        scene.spoil(&[next], &[has_it, last], NO_COPIES);
+        trap.as_ref().inspect(|trap| trap.catch());
+        sleep(ms(100));
+        scene.spoil(&[has_it, last], &[next], Link::Delays(ms(0)));
+        sleep(ms(2_500));
+        scene.read(next);
+        scene.heal();
+        drop(trap);
+        sleep(ms(2_000));
+        scene.read(next);
+        kernel::resume(writer);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_meets_a_larger_version_gets_a_larger_one_or_is_refused() {
+    simulate_seeds(2, |seed| {
+        let (scene, [dies, next, second, has_it]) = Scene::of("--replicas 4");
+        let before = scene.judge.read(&client(dies), &scene.key).unwrap();
+        // The copy of a primary whose time is a minute ahead.
+        let copy = Copy {
+            key: Some(scene.key.clone().into()),
+            value: Some(b"99".into()),
+            version: Some(next_version(written_at(before.version) + 60_000, 0, 0)),
+            ..Copy::new(
+                None, None, 0, 1_000, None, true, false, false, false, None, None,
+            )
+        };
+        let sent = call(has_it, |node| {
+            let mut members = node.topology()?.members.unwrap().into_iter();
+            let primary = members.find(|it| it.location == Some((&location(dies)).into()));
+            node.replicate(primary.unwrap(), vec![copy], 0, 0)
+        });
+        assert_eq!(sent.unwrap().rejections, Some(Vec::new()));
+        scene
+            .judge
+            .record(&scene.key, now(), Kind::Write(99), false);
+        scene.spoil(&[has_it], &[next, second], NO_COPIES);
+        scene.kill(dies);
+        scene.settle();
+        match seed % 2 {
+            0 => assert!(scene.put(next)),
+            _ => {
+                _ = scene
+                    .judge
+                    .swap(&client(next), &scene.key, Some(&before))
+                    .unwrap_err()
+            }
+        }
+        scene.finish();
     });
 }

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use crate::cluster::client;
+use crate::cluster::{client, location};
 use crate::judge::Judge;
-use crate::kernel::{self, Health, any, ms, one_in, sleep, up_to};
-use crate::run::simulate;
+use crate::kernel::{self, Health, any, below, ms, one_in, sleep, up_to, wait_for_call};
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, Scene, next_call};
 
 #[test]
@@ -35,12 +35,13 @@ fn a_node_that_has_gone_on_alone_knows_that_after_a_power_cut() {
 
 #[test]
 fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
-    simulate(4, || {
+    simulate_seeds(6, |seed| {
         let options = any(&["", "--replicas 1", "--replicas 1 --on-split stop"]);
         let (mut scene, [joins, old]) = Scene::before_join(&format!("--data {options}"));
+        let has_state = |host| fs::exists(format!("{host}/node.json")).unwrap();
         scene.start(joins);
         // The joiner stays in the step that it has reached.
-        while !fs::exists(format!("{joins}/node.json")).unwrap() && !one_in(20) {
+        while !has_state(joins) && !one_in(20) {
             next_call("rebalance_status");
         }
         scene.set_disk(joins, Health::Stalled);
@@ -51,8 +52,12 @@ fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
         scene.cut_power(joins);
         scene.cut_power(old);
         scene.set_disk(joins, Health::Good);
-        scene.start(old);
-        scene.start(joins);
+        scene.start_with(joins, &format!("-h {}", location(old)));
+        if seed % 2 == 0 && has_state(joins) {
+            sleep(ms(3_000));
+            assert_eq!(scene.read(joins), None);
+        }
+        scene.start_with(old, "");
         scene.finish();
     });
 }
@@ -77,6 +82,89 @@ fn a_write_that_one_disk_has_and_the_others_have_replaced_is_not_acknowledged() 
         (1..=3).for_each(|host| scene.start(host));
         scene.settle();
         kernel::resume(writer);
+        scene.finish();
+    });
+}
+
+#[test]
+fn old_directories_wait_for_the_members_of_the_newest_one_among_them() {
+    simulate(1, || {
+        let (mut scene, hosts) = Scene::of::<3>("--data");
+        for host in hosts {
+            scene.settle();
+            assert!(scene.put(host));
+            scene.kill(host);
+        }
+        hosts[..2].iter().for_each(|host| scene.start(*host));
+        sleep(ms(4_000));
+        assert_eq!(scene.read(hosts[0]), None);
+        scene.start(hosts[2]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_last_of_several_writes_in_one_batch_is_on_the_disk_of_an_owner() {
+    simulate(2, || {
+        let (mut scene, [primary, owner]) = Scene::of("--data");
+        scene.set_disk(primary, Health::Stalled);
+        for _ in 0..4 {
+            scene.begin(&[primary], Judge::put);
+            sleep(ms(100));
+        }
+        scene.set_disk(primary, Health::Good);
+        scene.wait_for_calls();
+        scene.read(primary);
+        scene.cut_power(primary);
+        scene.cut_power(owner);
+        scene.start_with(owner, "--force-bootstrap");
+        scene.finish();
+    });
+}
+
+#[test]
+fn small_networks_keep_their_keys_through_power_cuts_in_a_row() {
+    simulate(8, || {
+        let (replicas, on_split) = (any(&[1, 2, 3]), any(&["continue", "stop"]));
+        let options = format!("--data --replicas {replicas} --on-split {on_split}");
+        let mut scene = match below(3) {
+            0 => Scene::of::<1>(&options).0,
+            1 => Scene::of::<2>(&options).0,
+            _ => Scene::of::<3>(&options).0,
+        };
+        let keys = Vec::from_iter((0..8).map(|key| format!("old{key}")));
+        keys.iter()
+            .for_each(|key| scene.judge.put(&client(1), key).unwrap());
+        let members = scene.running();
+        for host in (scene.new_host()..).take(below(3)) {
+            scene.start(host);
+        }
+        let hosts = scene.running();
+        if one_in(2) {
+            scene.interrupt(any(&members));
+        }
+        for _ in 0..=below(3) {
+            scene.begin(&hosts, Judge::put);
+            (0..below(8 * hosts.len())).for_each(|_| _ = wait_for_call("rebalance_status", ms(50)));
+            sleep(up_to(5));
+            hosts.iter().for_each(|host| scene.cut_power(*host));
+            let mut off = hosts.clone();
+            while !off.is_empty() {
+                let host = off.swap_remove(below(off.len()));
+                scene.start_with(host, &format!("-h {}", location(1)));
+                sleep(up_to(any(&[1, 1, 4_000]) * off.len().min(1) + 1));
+            }
+        }
+        // A node without a directory ends if it reaches no peer.
+        sleep(ms(11_000));
+        for host in hosts {
+            if scene.end(host).is_some() {
+                scene.start(host);
+            }
+        }
+        scene.settle();
+        keys.iter()
+            .for_each(|key| _ = scene.judge.read(&client(1), key).unwrap());
         scene.finish();
     });
 }

@@ -1,9 +1,10 @@
 //! An attempt of a write comes late, or again, when much has happened since the first one.
 
+use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::parallel::parallel_map;
 
 use crate::attempts::{attempt, write};
-use crate::cluster::{Cluster, client, stats};
+use crate::cluster::{Cluster, call, client, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Health, Host, ProcessId, eventually, ms, sleep, up_to};
@@ -182,6 +183,26 @@ fn a_late_attempt_of_a_write_whose_condition_was_not_met_changes_nothing() {
         scene.judge.delete(&client(next), &scene.key).unwrap();
         sleep(ms(6_000));
         scene.finish();
+    });
+}
+
+#[test]
+fn a_condition_that_was_not_met_stays_so_when_its_key_moves_or_the_power_fails() {
+    simulate_seeds(3, |seed| {
+        let (mut scene, [joins, old]) = Scene::before_join("--data");
+        let mut lock = write(1, &scene.key, Some(b"99"), Some(0));
+        // Without a deadline it counts as a retry.
+        lock.deadline = (seed % 3 < 2).then_some(10_000);
+        assert_eq!(attempt(old, [lock.clone()])[0].differs, Some(true));
+        match seed % 3 {
+            0 => scene.delete(old),
+            1 => scene.start(joins),
+            _ => scene.black_out(),
+        }
+        scene.settle();
+        // After a power cut it stays in doubt.
+        let again = call(old, |node| node.write_many(vec![lock]));
+        assert!(again.map_or(seed % 3 == 2, |again| again[0].differs == Some(true)));
     });
 }
 
