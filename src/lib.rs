@@ -67,7 +67,7 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | `sys` | clocks, randomness, threads, locks, sockets: what a simulator replaces |
+//! | `sys` | clocks, randomness, threads, locks, sockets, syncs: what a simulator replaces |
 //! | [`location`] | addresses, which are the names of nodes |
 //! | [`hash_ring`] | the ring: who owns a key |
 //! | [`error`] | errors by their meaning for the caller |

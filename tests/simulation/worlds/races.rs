@@ -150,7 +150,7 @@ fn a_node_that_leaves_does_not_wait_for_a_page_that_it_was_about_to_ask_for() {
 
 #[test]
 fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
-    simulate(8, || {
+    simulate(crate::long::amount(4, 60), || {
         let options = any(&["--replicas 1", "--replicas 2", "--data", "--on-split stop"]);
         let (mut scene, [joins, primary, next, _]) = Scene::before_join(options);
         let before = scene.judge.read(&client(primary), &scene.key).unwrap();

@@ -4,16 +4,15 @@
 //! when all is repaired. A fault comes right after a call between nodes: between the copies of a write,
 //! or in the middle of a rebalance.
 
-use std::time::Duration;
-
 use crate::cluster::{Cluster, DATABASE};
 use crate::kernel::{Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call};
-use crate::run::simulate;
+use crate::long::amount;
+use crate::run::simulate_seeds;
 use crate::workload::{CLIENTS, Workload};
 use Fault::*;
 
-/// No episode begins later.
-const LENGTH: Duration = ms(20_000);
+/// How many nodes a network begins with.
+const SIZES: [Host; 12] = [3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 7];
 /// How wrong a clock is at most, in milliseconds.
 const MAX_SKEW: usize = 10 * 365 * 86_400_000;
 
@@ -61,8 +60,11 @@ struct World {
     hit: Vec<(Fault, Host)>,
 }
 
-fn run(options: &str, faults: &[Fault]) {
-    let (nodes, replicas) = (any(&[3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 7]), any(&[2, 3, 3]));
+/// Networks and the time for their episodes grow with the first seeds, so the default run is short.
+fn run(seed: u64, options: &str, faults: &[Fault]) {
+    let growth = seed.min(20) as usize;
+    let (nodes, replicas) = (any(&SIZES[..6 + growth * 6 / 20]), any(&[2, 3, 3]));
+    let last_episode = ms(4_000 + 800 * growth as u64);
     let cluster = Cluster::of(nodes, &format!("--replicas {replicas} {options}"));
     let has_skew = faults.contains(&Clock);
     let mut world = World {
@@ -72,7 +74,7 @@ fn run(options: &str, faults: &[Fault]) {
         replicas,
         hit: Vec::new(),
     };
-    while now() < LENGTH {
+    while now() < last_episode {
         for _ in 0..=below(4) {
             world.strike(any(faults));
             sleep(up_to(any(&[1, 30, 300, 1_500, 6_000])));
@@ -333,22 +335,27 @@ impl World {
 
 #[test]
 fn promises_hold_while_nodes_crash() {
-    simulate(8, || {
-        run("", &[Kill, Kill, Kill, PowerOff, Restart, Slow, Clock])
+    simulate_seeds(amount(10, 24), |seed| {
+        run(
+            seed,
+            "",
+            &[Kill, Kill, Kill, PowerOff, Restart, Slow, Clock],
+        )
     });
 }
 
 #[test]
 fn promises_hold_while_nodes_hang() {
-    simulate(8, || {
-        run("", &[Hang, Hang, Sleep, Swap, Kill, Slow, LateClient])
+    simulate_seeds(amount(10, 24), |seed| {
+        run(seed, "", &[Hang, Hang, Sleep, Swap, Kill, Slow, LateClient])
     });
 }
 
 #[test]
 fn promises_hold_while_nodes_join_and_leave() {
-    simulate(8, || {
+    simulate_seeds(amount(10, 24), |seed| {
         run(
+            seed,
             "",
             &[Join, Join, Leave, Leave, Leave, Kill, Swap, Slow, Slow],
         )
@@ -357,8 +364,9 @@ fn promises_hold_while_nodes_join_and_leave() {
 
 #[test]
 fn promises_hold_while_links_fail() {
-    simulate(8, || {
+    simulate_seeds(amount(10, 24), |seed| {
         run(
+            seed,
             "",
             &[Cut, Cut, Break, Break, Slow, LateClient, Kill, Join, Leave],
         )
@@ -371,13 +379,14 @@ const OF_DISKS: [Fault; 10] = [
 
 #[test]
 fn promises_hold_while_disks_and_power_fail() {
-    simulate(8, || run("--data", &OF_DISKS));
+    simulate_seeds(amount(6, 24), |seed| run(seed, "--data", &OF_DISKS));
 }
 
 #[test]
 fn promises_hold_while_the_database_loses_power() {
-    simulate(2, || {
+    simulate_seeds(amount(2, 6), |seed| {
         run(
+            seed,
             DATABASE,
             &[Blackout, Blackout, PowerOff, Kill, StallDisk, Restart],
         )
@@ -390,9 +399,10 @@ const ANYTHING: [Fault; 13] = [
 
 #[test]
 fn promises_hold_while_anything_happens() {
-    simulate(10, || match one_in(2) {
-        true => run("", &ANYTHING),
+    simulate_seeds(amount(8, 24), |seed| match one_in(2) {
+        true => run(seed, "", &ANYTHING),
         false => run(
+            seed,
             "--data",
             &[&ANYTHING[..], &[FillDisk, FillDisk, Blackout]].concat(),
         ),
@@ -402,8 +412,12 @@ fn promises_hold_while_anything_happens() {
 #[test]
 fn promises_hold_while_anything_happens_to_a_consensus() {
     let faults = [&ANYTHING[..], &[Isolate; 6]].concat();
-    simulate(8, || match one_in(2) {
-        true => run("--on-split stop", &faults),
-        false => run("--on-split stop --data", &[&faults[..], &OF_DISKS].concat()),
+    simulate_seeds(amount(4, 24), |seed| match one_in(2) {
+        true => run(seed, "--on-split stop", &faults),
+        false => run(
+            seed,
+            "--on-split stop --data",
+            &[&faults[..], &OF_DISKS].concat(),
+        ),
     });
 }

@@ -124,7 +124,7 @@ fn the_last_of_several_writes_in_one_batch_is_on_the_disk_of_an_owner() {
 
 #[test]
 fn small_networks_keep_their_keys_through_power_cuts_in_a_row() {
-    simulate(8, || {
+    simulate(crate::long::amount(3, 30), || {
         let (replicas, on_split) = (any(&[1, 2, 3]), any(&["continue", "stop"]));
         let options = format!("--data --replicas {replicas} --on-split {on_split}");
         let mut scene = match below(3) {
