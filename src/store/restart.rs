@@ -9,7 +9,8 @@
 //!
 //! Before a node tells others of a step of a rebalance, that step is saved here.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
 
@@ -45,6 +46,8 @@ pub(crate) struct Restart {
     outcomes: Arc<Outcomes>,
     consensus: Arc<Consensus>,
     directory: Option<Directory>,
+    /// The members that this node knew, and the peers that it was given.
+    seeds: OnceLock<BTreeSet<Location>>,
 }
 
 impl Restart {
@@ -62,6 +65,7 @@ impl Restart {
             outcomes: outcomes.clone(),
             consensus: consensus.clone(),
             directory: None,
+            seeds: OnceLock::new(),
         }
     }
 
@@ -129,10 +133,9 @@ impl Restart {
     }
 
     /// Has this node been a member? Then it starts no new store, even if it ended in its first join and
-    /// knows no placement, unless it is forced to.
+    /// knows no placement.
     pub fn is_returning(&self) -> bool {
-        let has_state = self.directory.as_ref().and_then(Directory::state).is_some();
-        self.saved_placement().is_some() || (has_state && !self.view.rebalance().is_forced())
+        self.directory.as_ref().and_then(Directory::state).is_some()
     }
 
     /// Looks for the members that this node knew, and for these peers. Called before it joins.
@@ -170,7 +173,10 @@ impl Restart {
         let known = saved.iter().flat_map(|placement| placement.members());
         let known = known.map(|node| &node.location);
         let known = known.filter(|peer| *peer != self.view.node.location());
-        let seeds = known.chain(others).cloned().collect();
+        let seeds = self
+            .seeds
+            .get_or_init(|| known.chain(others).cloned().collect());
+        let seeds = seeds.iter().cloned().collect();
         self.view.node.add_seeds(seeds).map_err(Error::Io)
     }
 
@@ -178,14 +184,9 @@ impl Restart {
     /// be old. Calls each of them once. Returns whether the node is forced.
     pub fn call_members_if_forced(&self) -> bool {
         let is_forced = self.view.rebalance().is_forced();
-        let saved = self.saved_placement().filter(|_| is_forced);
-        let members = saved.iter().flat_map(|placement| placement.members());
-        let node = &self.view.node;
-        let others: Vec<_> = members
-            .filter(|member| member.location != *node.location())
-            .collect();
-        parallel_map(&others, PARALLEL, |member| {
-            node.push_pull(&member.location).is_ok()
+        let seeds = Vec::from_iter(self.seeds.get().filter(|_| is_forced).into_iter().flatten());
+        parallel_map(&seeds, PARALLEL, |seed| {
+            self.view.node.push_pull(seed).is_ok()
         });
         is_forced
     }
@@ -208,7 +209,7 @@ impl Restart {
     /// A node that has joined legacy nodes only is the first of its kind.
     pub fn bootstrap_among_legacy_nodes(&self) {
         // With a directory it waits for the members that it knew.
-        let is_first = self.saved_placement().is_none() && self.view.node.has_only_legacy_peers();
+        let is_first = !self.is_returning() && self.view.node.has_only_legacy_peers();
         if is_first && self.view.rebalance().wants_history() {
             self.view.rebalance().bootstrap(DEFAULT_REPLICAS);
         }

@@ -306,18 +306,13 @@ impl Consensus {
         let before = self.agreement.replace(standing.clone());
         drop(guard);
         if !self.stopped.is_requested() {
-            self.tell(before.as_deref(), standing.as_deref());
+            self.tell(now, before.as_deref(), standing.as_deref());
         }
         Some(decided)
     }
 
-    /// Has a lease outlasted its seat? Only a false declaration or a clock of another rate can cause that.
-    fn was_dropped_early(&self, before: &Standing, now: &Standing) -> bool {
-        self.agreement.now() < before.lease_until && !now.configuration.contains(&before.me)
-    }
-
-    /// Tells the store and the log what has changed.
-    fn tell(&self, before: Option<&Standing>, now: Option<&Standing>) {
+    /// Tells the store and the log what has changed at that time.
+    fn tell(&self, at: u64, before: Option<&Standing>, now: Option<&Standing>) {
         let stamp = |it: &Standing| it.configuration.stamp;
         if before.map(stamp) != now.map(stamp) {
             self.host.on_change();
@@ -333,9 +328,10 @@ impl Consensus {
                 ),
             }
         }
-        if before
-            .zip(now)
-            .is_some_and(|(before, now)| self.was_dropped_early(before, now))
+        // After a false declaration, or with a clock of another rate.
+        if let (Some(before), Some(now)) = (before, now)
+            && at < before.lease_until
+            && !now.configuration.contains(&before.me)
         {
             warn!("this node was dropped before its lease was over: two sides may have served");
         }

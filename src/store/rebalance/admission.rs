@@ -63,12 +63,13 @@ impl Rebalance {
     /// Starts a list if no peer is admitted, with the number of copies that any of them requires. A node
     /// that has adopted a list must not: it may have confirmed a member that is admitted with that list.
     pub(super) fn bootstrap_if_no_member_did(&mut self) {
-        let has_met = self.had_peers || self.newest_saved().is_some();
+        let has_met = self.had_peers || self.recovered().is_some();
         let may_start = self.has_joined && has_met && self.is_first_without_list();
         if self.is_admitted || !may_start {
             return;
         }
-        if self.none_is_admitted() && self.may_start_list() && self.missing().is_empty() {
+        let has_enough = || self.missing().is_empty() && !self.has_only_joiners();
+        if self.none_is_admitted() && self.may_start_list() && has_enough() {
             let mut statuses = self.statuses.values();
             let required = statuses.clone().find_map(|status| status.replicas);
             let stops = statuses.find_map(|status| status.stops_on_split);

@@ -93,15 +93,23 @@ impl Rebalance {
         current.members().filter_map(of_peer).fold(own, u64::max)
     }
 
-    /// The newest placement that anybody has saved who is not admitted.
+    /// What this node and those peers have saved that are not admitted.
+    fn all_saved(&self) -> impl Iterator<Item = Saved> {
+        let statuses = self.statuses.values();
+        let of_peers = statuses.filter_map(|status| status.recovered.clone());
+        self.recovered().into_iter().chain(of_peers)
+    }
+
+    /// The newest placement among these.
     pub(super) fn newest_saved(&self) -> Option<Saved> {
-        let statuses = self
-            .statuses
-            .values()
-            .filter_map(|status| status.recovered.clone());
-        let all = self.recovered().into_iter().chain(statuses);
-        let all = all.filter(|saved| saved.placement.is_some());
+        let all = self.all_saved().filter(|saved| saved.placement.is_some());
         all.max_by_key(|saved| saved.switch_number)
+    }
+
+    /// Are all directories here of nodes that ended in their first join? The members that they joined are
+    /// missing then, and nobody knows their names.
+    pub(super) fn has_only_joiners(&self) -> bool {
+        self.all_saved().next().is_some() && self.newest_saved().is_none() && !self.is_any_forced()
     }
 
     /// The members of the newest saved placement that are missing, while the node waits for some of
@@ -114,12 +122,7 @@ impl Rebalance {
         let Some(newest) = self.newest_saved().and_then(|saved| saved.placement) else {
             return Vec::new();
         };
-        let recovered = self
-            .statuses
-            .values()
-            .filter_map(|status| status.recovered.clone());
-        let processes = self.recovered().into_iter().chain(recovered);
-        let processes: Vec<NodeId> = processes.flat_map(|saved| saved.processes).collect();
+        let processes: Vec<NodeId> = self.all_saved().flat_map(|saved| saved.processes).collect();
         let all = newest.members();
         let count = all.len();
         let missing: Vec<NodeId> = all
@@ -145,7 +148,10 @@ impl Rebalance {
         let saved = newest.as_ref().map_or(0, |saved| saved.switch_number);
         let known = self.statuses.values().map(|status| status.switch_number);
         self.switch_number = known.fold(self.switch_number.max(saved), u64::max) + 1;
-        let placement = newest.and_then(|saved| saved.placement);
+        let placement = newest.and_then(|saved| saved.placement).or_else(|| {
+            let joiners = Placement::new(self.all_saved().flat_map(|saved| saved.processes));
+            (!joiners.is_empty()).then(|| Arc::new(joiners))
+        });
         let generations = self.current().members().map(|node| node.generation);
         let at = generations.max().unwrap_or(0);
         let restored = placement.map(|placement| Restored {
