@@ -248,6 +248,10 @@ impl Judge {
             let page = client.list(b"", &cursor, limit)?;
             listed.extend(page.keys);
             next = page.cursor;
+            assert!(
+                next.as_ref().is_none_or(|next| *next > cursor),
+                "a listing goes on"
+            );
         }
         assert!(
             listed.is_sorted_by(|one, next| one.key < next.key),

@@ -24,8 +24,8 @@ struct Contents {
 }
 
 impl Contents {
-    fn sync(&mut self) {
-        for change in self.unsynced.drain(..).flatten() {
+    fn sync(&mut self, batches: usize) {
+        for change in self.unsynced.drain(..batches).flatten() {
             match change.row {
                 Some(row) => self.synced.insert(change.key, row),
                 None => self.synced.remove(&change.key),
@@ -53,9 +53,10 @@ impl Engine for Rows {
     }
 
     fn sync(&self) -> io::Result<()> {
+        let batches = self.contents().unsynced.len();
         self.disk.wait_for_sync()?;
         if self.disk.health() != Health::Lying {
-            self.contents().sync();
+            self.contents().sync(batches);
         }
         Ok(())
     }
@@ -79,7 +80,8 @@ impl Engine for Rows {
     /// Syncs what it has found, as the database does.
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {
         self.disk.wait_while_stalled();
-        self.contents().sync();
+        let batches = self.contents().unsynced.len();
+        self.contents().sync(batches);
         let rows = self.contents().synced.clone();
         rows.iter()
             .for_each(|(key, row)| on_stored(decode(key, row).unwrap()));

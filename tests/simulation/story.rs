@@ -42,6 +42,11 @@ pub fn check_consensus() {
             assert!(first == seats, "two decisions: {stamp}\n{first}\n{seats}");
         }
     }
+    let has_decisions = lines.iter().any(|(_, line)| line.starts_with("agreed on"));
+    assert!(
+        !has_decisions || !decided.is_empty(),
+        "decisions are logged in another form"
+    );
 }
 
 pub fn has_logged(host: Host, part: &str) -> bool {

@@ -160,6 +160,7 @@ impl Workload {
                 .expect("a settled network serves writes");
         }
         judge.check();
+        cluster.assert_copies(&judge.keys());
     }
 
     fn spawn(&self, host: Host, main: impl FnOnce(&Workload) + Send + 'static) {

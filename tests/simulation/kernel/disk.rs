@@ -153,11 +153,14 @@ impl Disk {
         }
     }
 
+    /// What is written while it blocks is not synced.
     pub fn sync(&self, file: &File) -> io::Result<()> {
         let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         if !path.is_dir() {
+            let file = File::open(path)?;
+            let bytes = bytes_of(&file);
             self.wait_for_sync()?;
-            self.synced().keep(File::open(path)?);
+            self.synced().contents.insert(inode(&file), (file, bytes));
         } else if path.join("lock").exists() {
             let names = small_files(&path);
             self.wait_for_sync()?;

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use crate::cluster::{Cluster, DATABASE, client, stats};
 use crate::judge::Judge;
-use crate::kernel::{Health, eventually, ms, sleep};
+use crate::kernel::{Health, eventually, ms, now, sleep};
 use crate::run::simulate;
 use crate::story::has_logged;
 
@@ -16,6 +16,7 @@ fn a_torn_write_is_dropped_and_none_before_it() {
     simulate(1, || {
         let (mut cluster, judge) = (Cluster::of(1, DATABASE), Judge::default());
         while !has_logged(1, "of an incomplete write") {
+            assert!(now() < ms(600_000), "no write is torn");
             judge.put(&client(1), "key").unwrap();
             cluster.set_disk(1, Health::Stalled);
             client(1).put(b"torn", &[1; 2_000]).unwrap_err();

@@ -19,7 +19,7 @@ fn a_grant_that_has_waited_while_a_node_hung_is_no_lease() {
         let (scene, [hangs, next, _]) = Scene::of(STOP);
         let reader = client(hangs);
         scene.judge.read(&reader, &scene.key).unwrap();
-        while next_call("report").0 != hangs {}
+        assert!((0..100).any(|_| next_call("report").0 == hangs));
         scene.stop(hangs);
         sleep(ms(100));
         scene.split(&[hangs], Drops);

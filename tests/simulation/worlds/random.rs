@@ -198,7 +198,10 @@ impl World {
             Link::DelaysCalls("report", ms(9_000)),
         ];
         let (others, link) = match self.cluster.running() {
-            all if fault == Cut => (vec![any(&all)], any(&links[..2])),
+            mut all if fault == Cut => {
+                all.retain(|other| *other != host);
+                (vec![any(&all)], any(&links[..2]))
+            }
             all => (all, any(&links)),
         };
         let (is_out, is_in) = any(&[(true, false), (false, true), (true, true)]);
@@ -247,7 +250,7 @@ impl World {
         } else {
             0
         };
-        for host in &off {
+        for host in self.hit_by(&[Kill]).iter().chain(&off) {
             self.cluster.cut_power(*host);
             self.hit.extend([(Blackout, *host), (PowerOff, *host)]);
         }
@@ -270,12 +273,12 @@ impl World {
         while !crashed.is_empty() {
             // A node with an empty directory and no peer would start another network.
             let is_new =
-                |host| !self.members.contains(host) || self.hit.contains(&(LoseDisk, *host));
-            let next = below(crashed.len());
-            if self.cluster.running().is_empty() && is_new(&crashed[next]) {
-                continue;
-            }
-            let host = crashed.swap_remove(next);
+                |host: &Host| !self.members.contains(host) || self.hit.contains(&(LoseDisk, *host));
+            let mut fit = crashed.clone();
+            fit.retain(|host| !is_new(host) || !self.cluster.running().is_empty());
+            assert!(!fit.is_empty(), "no member has started again");
+            let host = any(&fit);
+            crashed.retain(|other| *other != host);
             let may_lose = self.cluster.has_disks() && !self.has_had(&[Blackout]);
             if self.hit.contains(&(FailDisk, host)) || (may_lose && one_in(4)) {
                 self.lose_disk(host);
@@ -314,8 +317,7 @@ impl World {
             self.cluster.start(self.cluster.new_host());
             self.cluster.settle();
         }
-        let keys = self.workload.judge().keys();
-        self.cluster.assert_copies(&keys);
+        self.cluster.assert_copies(&self.workload.judge().keys());
         (self.members, self.hit) = (self.cluster.running(), Vec::new());
         self.workload.learn_nodes(&self.cluster);
     }

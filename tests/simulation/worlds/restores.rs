@@ -4,9 +4,11 @@ use std::fs;
 
 use crate::cluster::{client, location};
 use crate::judge::Judge;
+use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Health, any, below, ms, one_in, sleep, up_to, wait_for_call};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, Scene, next_call};
+use crate::story::has_logged;
 
 #[test]
 fn most_members_do_not_serve_while_the_others_have_all_copies_of_a_key() {
@@ -58,6 +60,31 @@ fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
             assert_eq!(scene.read(joins), None);
         }
         scene.start_with(old, "");
+        scene.finish();
+    });
+}
+
+#[test]
+fn nodes_that_ended_in_their_first_join_serve_only_by_force_and_then_what_they_had_copied() {
+    simulate(2, || {
+        let (mut scene, [first]) = Scene::of("--data");
+        // They do not learn that the other one is synced, so they do not switch.
+        scene.spoil(&[2, 3], &[first], DelaysCalls("pull_writes", ms(1_000)));
+        (2..=3).for_each(|host| scene.start_with(host, &format!("-h {}", location(first))));
+        sleep(ms(500));
+        scene.spoil(
+            &[2, 3],
+            &[2, 3],
+            DelaysCalls("rebalance_status", ms(60_000)),
+        );
+        sleep(ms(1_500));
+        (1..=3).for_each(|host| scene.cut_power(host));
+        scene.heal();
+        (2..=3).for_each(|host| scene.start_with(host, &format!("-h {}", location(5 - host))));
+        sleep(ms(4_000));
+        assert!(has_logged(2, "ended while it joined") && scene.read(2).is_none());
+        scene.kill(3);
+        scene.start_with(3, &format!("-h {} --force-bootstrap", location(2)));
         scene.finish();
     });
 }
@@ -151,7 +178,7 @@ fn small_networks_keep_their_keys_through_power_cuts_in_a_row() {
             let mut off = hosts.clone();
             while !off.is_empty() {
                 let host = off.swap_remove(below(off.len()));
-                scene.start_with(host, &format!("-h {}", location(1)));
+                scene.start_with(host, &format!("-h {}", location((host - 1).max(1))));
                 sleep(up_to(any(&[1, 1, 4_000]) * off.len().min(1) + 1));
             }
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DATABASE};
 use crate::kernel::{self, Health, Link, ms, sleep};
 use crate::run::{runs, simulate};
 use crate::story::has_logged;
@@ -10,8 +10,8 @@ use crate::workload::Workload;
 
 #[test]
 fn a_seed_gives_the_same_run_every_time_and_another_seed_another() {
-    let world = |_| {
-        let mut cluster = Cluster::of(3, "--data");
+    let world = |seed: u64| {
+        let mut cluster = Cluster::of(3, ["--data", DATABASE][seed as usize % 2]);
         let workload = Workload::start(&cluster, Duration::ZERO);
         workload.rush();
         cluster.cut_power(2);
