@@ -190,7 +190,7 @@ impl Node {
             if let Some((peer, gossip)) = waits {
                 self.shared.state.lock().joins = Some(peer.clone());
                 let why = format!("{peer} has not joined a network yet: it waits for a peer too");
-                if self.is_first_of_circle(gossip) && self.claim_founding(peer) {
+                if self.is_first_of_circle(gossip) && self.claim_founding(peer, &others) {
                     return Ok(None);
                 }
                 failure = Some(Error::NoPeer(why));
@@ -222,11 +222,14 @@ impl Node {
     }
 
     /// Opens the circle, so that a node which comes later finds none. Is this node the first of it still?
-    /// Of two that claim at once, one sees the claim of the other.
-    fn claim_founding(&self, peer: &Location) -> bool {
+    /// Of two that claim at once, one sees the claim of the other: in the circle, or among its `others`,
+    /// because circles change while nodes start.
+    fn claim_founding(&self, peer: &Location, others: &[Location]) -> bool {
         self.shared.state.lock().joins = Some(self.location().clone());
-        self.state_of(peer)
-            .is_ok_and(|gossip| self.is_first_of_circle(gossip))
+        let is_waiting = |other: Gossip| other.joins.is_some_and(|next| next != other.sender);
+        let mut states = others.iter().filter_map(|other| self.state_of(other).ok());
+        let is_first = |gossip| self.is_first_of_circle(gossip);
+        self.state_of(peer).is_ok_and(is_first) && states.all(is_waiting)
     }
 
     /// Does a peer that waits for another one wait for this node in the end, and is this the first
