@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
@@ -32,6 +32,7 @@ fn is_left_out(step: &str) -> bool {
 class Step(TypedDict):
     edits: list[list[str]]
     worlds: str
+    long: NotRequired[bool]
 
 
 def pattern(code: str) -> str:
@@ -79,10 +80,10 @@ def build(changed: dict[Path, str]) -> str:
     return str(next(filter(None, programs)))
 
 
-def broken_promise(program: str, worlds: str, left_out: str) -> str | None:
-    """What the first red run of these worlds says."""
-    environment = os.environ | {"SIMULATION_LEAVE_OUT": left_out}
-    run = subprocess.run([program, worlds], env=environment, capture_output=True, text=True, check=False)
+def broken_promise(program: str, step: Step, left_out: str) -> str | None:
+    """What the first red run of its worlds says."""
+    environment = os.environ | {"SIMULATION_LEAVE_OUT": left_out, "LONG_TESTS": "1" if step.get("long") else ""}
+    run = subprocess.run([program, step["worlds"]], env=environment, capture_output=True, text=True, check=False)
     broken = re.search(r"^seed \d+: BROKEN: .*", run.stdout, re.MULTILINE)
     return broken[0] if broken else None
 
@@ -93,13 +94,15 @@ def main(*parts: str) -> None:
     if parts == ("--check",):
         return
     program = build(changed)
-    chosen = {name: step["worlds"] for name, step in steps.items() if any(part in name for part in parts or [""])}
-    red = {worlds for worlds in set(chosen.values()) if broken_promise(program, worlds, "")}
+    chosen = {name: step for name, step in steps.items() if any(part in name for part in parts or [""])}
+    by_worlds = {step["worlds"]: step for step in chosen.values()}
+    red = {worlds for worlds, step in by_worlds.items() if broken_promise(program, step, "")}
     found = 0
-    for name, worlds in chosen.items():
-        broken = None if worlds in red else broken_promise(program, worlds, name)
+    for name, step in chosen.items():
+        is_red = step["worlds"] in red
+        broken = None if is_red else broken_promise(program, step, name)
         found += broken is not None
-        print(f"{name}: {broken or ('RED WITH IT TOO' if worlds in red else 'NOT FOUND')}", flush=True)
+        print(f"{name}: {broken or ('RED WITH IT TOO' if is_red else 'NOT FOUND')}", flush=True)
     print(f"{found} of {len(chosen)} found")
     sys.exit(found < len(chosen))
 

@@ -29,6 +29,8 @@ pub enum Health {
     Stalled,
     /// A sync returns an error.
     Failing,
+    /// The next one does. Later ones succeed.
+    FailingOnce,
     /// A sync of rows returns without having done anything. No store survives that.
     Lying,
     /// Less than the reserve is free.
@@ -148,9 +150,11 @@ impl Disk {
         sleep(up_to(if one_in(10) { 30 } else { 3 }));
         self.wait_while_stalled();
         match self.health() {
-            Health::Failing => Err(io::Error::other("Input/output error")),
-            _ => Ok(()),
+            Health::Failing => (),
+            Health::FailingOnce => self.set_health(Health::Good),
+            _ => return Ok(()),
         }
+        Err(io::Error::other("Input/output error"))
     }
 
     /// What is written while it blocks is not synced.

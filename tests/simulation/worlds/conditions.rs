@@ -154,3 +154,14 @@ fn a_lock_outlasts_its_primary_and_can_be_taken_as_soon_as_it_has_expired() {
         assert!(!ring.nodes().contains(&location(primary)));
     });
 }
+
+#[test]
+fn a_condition_is_not_checked_against_what_its_batch_replaces() {
+    simulate(1, || {
+        let (scene, [host]) = Scene::of("");
+        let old = client(host).read(scene.key.as_bytes()).unwrap().version;
+        let writes = [(1, None), (2, Some(old)), (3, None)];
+        let writes = writes.map(|(id, condition)| write(id, &scene.key, Some(b"99"), condition));
+        assert_eq!(attempt(host, writes)[1].differs, Some(true));
+    });
+}

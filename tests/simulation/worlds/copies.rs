@@ -33,6 +33,8 @@ fn a_copy_that_one_owner_has_is_not_read_before_all_have_it() {
 fn the_write_of_a_dead_primary_takes_effect_for_good_or_not_at_all() {
     simulate(4, || {
         let (scene, [dies, next, last]) = Scene::of("");
+        // The next copy tells that this write is finished.
+        assert!(scene.put(dies));
         write_without(&scene, &[dies], any(&[next, last]));
         scene.kill(dies);
         assert!(scene.read(next).is_some());

@@ -84,7 +84,7 @@ fn a_node_whose_sync_fails_does_not_save_that_it_has_its_keys() {
         let state = || fs::read(format!("{joins}/node.json")).ok();
         let before = state();
         sleep(ms(5_000));
-        scene.set_disk(joins, Health::Failing);
+        scene.set_disk(joins, Health::FailingOnce);
         assert_eq!((scene.wait_for_end(joins), state()), (4, before));
     });
 }

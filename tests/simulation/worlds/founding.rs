@@ -3,7 +3,7 @@
 use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 
 use crate::cluster::{Cluster, call, client, location, stats};
-use crate::kernel::Link::Drops;
+use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Host, Trap, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
@@ -34,6 +34,23 @@ fn nodes_that_name_each_other_found_one_network_whichever_starts_last_and_return
         assert_eq!(cluster.running(), [1, 2, 3]);
         assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
         assert!(hosts_that_logged("paused").is_empty());
+    });
+}
+
+#[test]
+fn the_first_nodes_of_two_circles_found_one_network() {
+    simulate(2, || {
+        let mut cluster = Cluster::new("");
+        // The third node seems to wait for the first one until it has heard the second one.
+        cluster.spoil(&[3], &[2], DelaysCalls("service_type", ms(400)));
+        cluster.start_with(2, &peers(&[1, 2, 3]));
+        cluster.start_with(3, &peers(&[1, 2, 3]));
+        sleep(ms(200));
+        cluster.spoil(&[2], &[3], DelaysCalls("service_type", ms(400)));
+        sleep(ms(140));
+        cluster.start_with(1, &peers(&[1, 2, 3]));
+        cluster.settle();
+        assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
     });
 }
 

@@ -173,7 +173,7 @@ fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else(
         let (original, keys, began) = (join_original(&scene), their_keys(600), now());
         scene.spoil(&[ours], &[theirs], DelaysCalls("ping", ms(10)));
         write_all(&keys, b"old");
-        assert!(now() - began < ms(1_000));
+        assert!(now() - began < ms(3_000), "a call for each key takes 6 s");
         sleep(ms(10_000));
         scene.spoil(&[ours], &[theirs], Drops);
         write_all(&keys[..10], b"new");

@@ -312,6 +312,11 @@ impl World {
             assert!(crashed.contains(&host) || self.cluster.wait_for_end(host) == 0);
         }
         self.cluster.settle();
+        if self.cluster.stops_on_split() {
+            // A member that has returned may still be dropped.
+            sleep(ms(3_000));
+            self.cluster.settle();
+        }
         moved.inspect(|host| self.cluster.declare_gone(*host));
         while self.cluster.running().len() < 3 {
             self.cluster.start(self.cluster.new_host());

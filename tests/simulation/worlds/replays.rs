@@ -101,7 +101,7 @@ fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
 
 #[test]
 fn a_late_replay_tells_no_new_owner_of_a_write_that_was_skipped() {
-    simulate(2, || {
+    simulate(4, || {
         let (mut scene, [joins, hosts @ ..]) = Scene::before_join::<5>("");
         let ((writer, before), next) = (orphan(&scene, hosts), client(hosts[1]));
         scene.judge.swap(&next, &scene.key, Some(&before)).unwrap();

@@ -5,10 +5,16 @@ use std::fs;
 use crate::cluster::{client, location};
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, Health, any, below, ms, one_in, sleep, up_to, wait_for_call};
+use crate::kernel::{
+    self, Health, Host, any, below, eventually, ms, one_in, sleep, up_to, wait_for_call,
+};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, Scene, next_call};
 use crate::story::has_logged;
+
+fn has_state(host: Host) -> bool {
+    fs::exists(format!("{host}/node.json")).unwrap()
+}
 
 #[test]
 fn most_members_do_not_serve_while_the_others_have_all_copies_of_a_key() {
@@ -40,7 +46,6 @@ fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
     simulate_seeds(6, |seed| {
         let options = any(&["", "--replicas 1", "--replicas 1 --on-split stop"]);
         let (mut scene, [joins, old]) = Scene::before_join(&format!("--data {options}"));
-        let has_state = |host| fs::exists(format!("{host}/node.json")).unwrap();
         scene.start(joins);
         // The joiner stays in the step that it has reached.
         while !has_state(joins) && !one_in(20) {
@@ -77,7 +82,8 @@ fn nodes_that_ended_in_their_first_join_serve_only_by_force_and_then_what_they_h
             &[2, 3],
             DelaysCalls("rebalance_status", ms(60_000)),
         );
-        sleep(ms(1_500));
+        assert!(eventually(ms(10_000), || has_state(2) && has_state(3)));
+        sleep(ms(100));
         (1..=3).for_each(|host| scene.cut_power(host));
         scene.heal();
         (2..=3).for_each(|host| scene.start_with(host, &format!("-h {}", location(5 - host))));
