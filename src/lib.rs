@@ -33,7 +33,7 @@
 //!
 //! 1. The connection's thread reads the call (`rpc/dispatch.rs`). `handler/fast_path.rs` takes a `fetch`
 //!    that is complete. Other calls go through the generated code to `handler/methods.rs`.
-//! 2. `reading/fetch.rs` asks `splits/refusals.rs` whether this node may answer.
+//! 2. `reading/fetch.rs` asks `partitions/refusals.rs` whether this node may answer.
 //! 3. The routing snapshot (`cluster/view.rs`, `rebalance/routing.rs`) names the placement that reads use:
 //!    during a rebalance the one before, where all keys still are. `placement.rs` finds the key's owners in
 //!    it, by the first four bytes of its md5.
@@ -50,16 +50,16 @@
 //!    sends the write to the key's primary (`writing/forwarder.rs`), and again until there is a result. The
 //!    deadline is by the primary's clock, so a delayed request does not start after its sender has given up.
 //! 2. `writing/primary.rs` locks the key. A write that is known by its id gets its first result again
-//!    (`once/duplicates.rs`). Otherwise the primary looks up the latest entry, checks the condition, and
+//!    (`dedup/duplicates.rs`). Otherwise the primary looks up the latest entry, checks the condition, and
 //!    assigns a larger version. A deletion writes a tombstone. The write is refused if this node has no room
-//!    (`storage/mod.rs`), or another owner has none (`copies/full_disks.rs`).
-//! 3. `copies/coordinator.rs` sends copies to the owners in *every* placement of the list. An owner keeps
-//!    its copy and does not show it yet (`copies/receiver.rs`). If the owner has a placement that the primary
+//!    (`storage/mod.rs`), or another owner has none (`replication/full_disks.rs`).
+//! 3. `replication/coordinator.rs` sends copies to the owners in *every* placement of the list. An owner keeps
+//!    its copy and does not show it yet (`replication/receiver.rs`). If the owner has a placement that the primary
 //!    does not know, the two exchange their members, and the owners in that placement get copies too.
 //! 4. When all owners have it, the primary applies the write and acknowledges it. With its next copies it
 //!    tells the owners which writes are finished.
 //! 5. If an owner does not reply, the write goes on until that owner is declared down, or is undone at its
-//!    deadline (`copies/stalled_writes.rs`). If the primary dies, the owners finish it (`copies/replay.rs`).
+//!    deadline (`replication/stalled_writes.rs`). If the primary dies, the owners finish it (`replication/replay.rs`).
 //!
 //! # Map
 //!

@@ -6,14 +6,14 @@ use super::format::{Format, Pair, Parsed, ReadOptions};
 use super::json::{self, Object};
 use super::lines::{Lines, Sample, unreadable};
 use super::marks::{Mark, Tally, check_format};
-use super::table::{Origin, Table};
+use super::table::{Origin, TableReader};
 use super::text::Text;
 use super::tsv::BadLine;
 use crate::error::Error;
 use crate::store::limits::{MAX_KEY, MAX_VALUE};
 
 enum Parser {
-    Table(Box<Table>),
+    TableReader(Box<TableReader>),
     Json(ReadOptions),
 }
 
@@ -37,7 +37,10 @@ pub(crate) struct Pairs<'a> {
 impl<'a> Pairs<'a> {
     /// The pairs of a file that is known to have the format of a dump.
     pub fn of_dump(input: impl BufRead + 'a) -> Pairs<'a> {
-        Pairs::new(Lines::new(input), Parser::Table(Table::of_dump().into()))
+        Pairs::new(
+            Lines::new(input),
+            Parser::TableReader(TableReader::of_dump().into()),
+        )
     }
 
     fn new(lines: Lines<'a>, parser: Parser) -> Pairs<'a> {
@@ -70,7 +73,7 @@ impl<'a> Pairs<'a> {
         let mut warnings = Vec::new();
         let parser = parser_of(&sample, options, &mut warnings).map_err(Error::Usage)?;
         let description = match &parser {
-            Parser::Table(table) => table.describe() + &packing,
+            Parser::TableReader(table) => table.describe() + &packing,
             Parser::Json(_) => format!("JSON Lines{packing}"),
         };
         Ok(Pairs {
@@ -82,7 +85,7 @@ impl<'a> Pairs<'a> {
 
     /// Is each line read as one of a dump? Then the description is no news.
     pub fn is_like_dump(&self) -> bool {
-        matches!(&self.parser, Parser::Table(table) if table.is_like_dump())
+        matches!(&self.parser, Parser::TableReader(table) if table.is_like_dump())
     }
 
     /// The next pair, or why the next row is bad. None at the end.
@@ -113,7 +116,7 @@ impl<'a> Pairs<'a> {
             Parser::Json(options) => {
                 Object::parse(&self.lines.text).and_then(|object| object.pair(options))
             }
-            Parser::Table(table) => {
+            Parser::TableReader(table) => {
                 let parsed = table.read(&mut self.lines).map_err(unreadable)?;
                 if self.line <= table.top {
                     return Ok(Ok(None));
@@ -184,8 +187,8 @@ fn parser_of(
     if is_json || looks_like_json {
         return Ok(Parser::Json(options.clone()));
     }
-    Ok(Parser::Table(
-        Table::of(sample, origin, options, warnings)?.into(),
+    Ok(Parser::TableReader(
+        TableReader::of(sample, origin, options, warnings)?.into(),
     ))
 }
 

@@ -50,7 +50,7 @@ pub struct Node {
 }
 
 /// The processes that take part in a network, as one node knows them.
-pub(crate) struct MemberSnapshot {
+pub(crate) struct MembershipView {
     /// This node's own record.
     pub own: Member,
     /// The members on the ring, without legacy nodes.
@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// The processes that take part. Blocks for no call.
-    pub(crate) fn snapshot(&self) -> MemberSnapshot {
+    pub(crate) fn snapshot(&self) -> MembershipView {
         self.read(|membership| {
             let live = membership
                 .members()
@@ -133,7 +133,7 @@ impl Node {
             let left = membership.members().filter(|member| {
                 member.status == Status::Left && member.location != *self.location()
             });
-            MemberSnapshot {
+            MembershipView {
                 own: membership.own_record(),
                 live: live.cloned().collect(),
                 leaving: left.cloned().collect(),

@@ -125,7 +125,7 @@ struct View {
     /// The ring of the live members.
     ring: Arc<HashRing<Location>>,
     /// Counts the views.
-    epoch: u64,
+    revision: u64,
     /// There are legacy nodes among the members.
     has_legacy: bool,
     /// This node is the only one of ours on its ring. Legacy nodes do not declare it down.
@@ -145,7 +145,7 @@ impl Shared {
         let seed = random_bits() as u64;
         let view = View {
             ring: Arc::new([location.clone()].into_iter().collect()),
-            epoch: 0,
+            revision: 0,
             has_legacy: false,
             is_alone: true,
             silent: 0,
@@ -256,7 +256,7 @@ impl Shared {
         let legacy = live.values().filter(|generation| **generation == 0).count();
         self.view.store(Arc::new(View {
             ring,
-            epoch: old.epoch + 1,
+            revision: old.revision + 1,
             has_legacy: legacy > 0,
             is_alone: live.len() - legacy < 2,
             silent,
@@ -300,8 +300,8 @@ impl Node {
     }
 
     /// Grows with every change of the membership.
-    pub(crate) fn epoch(&self) -> u64 {
-        self.shared.view.load().epoch
+    pub(crate) fn revision(&self) -> u64 {
+        self.shared.view.load().revision
     }
 
     /// This node's own generation. It changes when the node learns that it was declared down.

@@ -15,15 +15,16 @@
 //!
 //! | part | what it does |
 //! |---|---|
+//! | `released_paths` | keeps the old paths of renamed modules and types working |
 //! | `handler` | decodes calls, and tells monitoring of this node |
 //! | `threads` | the loops of the store's own threads |
 //! | `store` | puts the parts together |
 //! | `reading`, `moving`, `restart` | reads and listings of clients; pulls, drops and hands over keys; starts from a disk |
 //! | `writing` | takes a write to its primary, which gives it a version; deletes what has expired |
-//! | `copies` | brings a write to all owners, also after its primary has died |
-//! | `once` | recognizes a write that is repeated |
+//! | `replication` | brings a write to all owners, also after its primary has died |
+//! | `dedup` | recognizes a write that is repeated |
 //! | `lookup` | finds the latest entry of a key, here or at another owner |
-//! | `splits`, `legacy` | refuses calls in a split; keeps nodes of the original in step |
+//! | `partitions`, `legacy` | refuses calls in a split; keeps nodes of the original in step |
 //! | `cluster` | the routing snapshot, and the connections to other nodes |
 //! | `storage` | what this node holds, and whether there is room |
 //! | `consensus`, `durable`, `status` | which side of a split serves; the data directory; what `storestatus` collects |
@@ -69,7 +70,7 @@ mod cluster;
 #[doc(hidden)]
 pub mod consensus;
 #[doc(hidden)]
-pub mod copies;
+pub mod dedup;
 #[doc(hidden)]
 pub mod durable;
 pub mod handler;
@@ -78,18 +79,19 @@ pub mod limits;
 mod lookup;
 mod moving;
 #[doc(hidden)]
-pub mod once;
+pub mod partitions;
 #[doc(hidden)]
 pub mod placement;
 #[doc(hidden)]
 pub mod reading;
 #[doc(hidden)]
 pub mod rebalance;
+mod released_paths;
+#[doc(hidden)]
+pub mod replication;
 #[doc(hidden)]
 pub mod request;
 mod restart;
-#[doc(hidden)]
-pub mod splits;
 pub(crate) mod status;
 mod storage;
 #[allow(clippy::module_inception)]
@@ -117,10 +119,5 @@ pub use {
     versions::{Entry, Value},
 };
 
-// The paths that these modules were released with.
 #[doc(hidden)]
-pub use {
-    copies::key_writes, once::recent_writes, reading::list, reading::network_scan,
-    rebalance::sequence as write_sequence, splits::losses as split_losses, splits::quorum,
-    storage::unfinished_copies, writing::primary_clocks,
-};
+pub use released_paths::*;

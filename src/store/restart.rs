@@ -16,12 +16,12 @@ use log::{info, warn};
 
 use super::cluster::view::View;
 use super::consensus::{Consensus, PromiseFile};
+use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::{Directory, State};
 use super::durable::row::{Change, Stored};
-use super::once::duplicates::Outcomes;
+use super::partitions::guard::PartitionGuard;
 use super::placement::{Key, Placement};
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
-use super::splits::refusals::Refusals;
 use super::storage::Storage;
 use super::table::{STRIPES, Table};
 use super::versions::written_at;
@@ -42,8 +42,8 @@ const PARALLEL: usize = 16;
 pub(crate) struct Restart {
     view: Arc<View>,
     storage: Arc<Storage>,
-    refusals: Arc<Refusals>,
-    outcomes: Arc<Outcomes>,
+    guard: Arc<PartitionGuard>,
+    dedup: Arc<Deduplicator>,
     consensus: Arc<Consensus>,
     directory: Option<Directory>,
     /// The members that this node knew, and the peers that it was given.
@@ -54,15 +54,15 @@ impl Restart {
     pub fn new(
         view: &Arc<View>,
         storage: &Arc<Storage>,
-        refusals: &Arc<Refusals>,
-        outcomes: &Arc<Outcomes>,
+        guard: &Arc<PartitionGuard>,
+        dedup: &Arc<Deduplicator>,
         consensus: &Arc<Consensus>,
     ) -> Restart {
         Restart {
             view: view.clone(),
             storage: storage.clone(),
-            refusals: refusals.clone(),
-            outcomes: outcomes.clone(),
+            guard: guard.clone(),
+            dedup: dedup.clone(),
             consensus: consensus.clone(),
             directory: None,
             seeds: OnceLock::new(),
@@ -79,7 +79,7 @@ impl Restart {
             let is_recent = written_at(stored.entry.version) + RECENT_MS > now;
             if let Some((id, outcome)) = stored.write.filter(|_| is_recent) {
                 let point = stored.key.point;
-                self.outcomes.recovered_writes.record(id, point, outcome, 0);
+                self.dedup.recovered_writes.record(id, point, outcome, 0);
             }
             recovered.apply(stored.key, stored.entry);
         };
@@ -222,7 +222,7 @@ impl Restart {
             (rebalance.must_reload().cloned(), rebalance.wanted_save())
         };
         if must_reload.is_some() {
-            self.outcomes.on_restore();
+            self.dedup.on_restore();
         }
         match (&must_reload, &wanted) {
             (Some(Reload::All), _) => {
@@ -239,7 +239,7 @@ impl Restart {
             }
             (None, Some(wanted)) => {
                 self.remove_unconfirmed(wanted);
-                self.outcomes.confirm_recovered_writes();
+                self.dedup.confirm_recovered_writes();
                 if self.write_state(wanted) {
                     self.view.rebalance().on_saved(wanted.clone());
                 }
@@ -252,7 +252,7 @@ impl Restart {
     /// Saves that this node is a member of a settled network. Not on the smaller side of a split:
     /// the others may forget what they delete.
     pub fn save_use(&self) {
-        let is_smaller = self.refusals.is_smaller_side();
+        let is_smaller = self.guard.is_smaller_side();
         if let Some(directory) = self.directory.as_ref().filter(|_| !is_smaller) {
             directory.save_use(self.view.node.time());
             directory.save_skew(self.view.node.host_skew());

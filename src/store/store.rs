@@ -6,8 +6,7 @@ use super::cluster::peers::Peers;
 use super::cluster::throttle::Throttle;
 use super::cluster::view::View;
 use super::consensus::Consensus;
-use super::copies::coordinator::Coordinator;
-use super::copies::receiver::CopyReceiver;
+use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::Directory;
 use super::legacy::LegacyNodes;
 use super::limits::StoreLimits;
@@ -17,15 +16,16 @@ use super::moving::puller::Puller;
 use super::moving::source::PageSource;
 use super::moving::status_exchange::StatusExchange;
 use super::moving::sweeper::Sweeper;
-use super::once::duplicates::Outcomes;
+use super::partitions::confirmations::Confirmations;
+use super::partitions::guard::PartitionGuard;
+use super::partitions::losses::PartitionLosses;
 use super::reading::fetch::Fetcher;
 use super::reading::list::Lister;
 use super::reading::scan::Scanner;
+use super::replication::coordinator::Coordinator;
+use super::replication::receiver::ReplicaReceiver;
 use super::request::WriteOutcome;
 use super::restart::Restart;
-use super::splits::confirmations::Confirmations;
-use super::splits::losses::SplitLosses;
-use super::splits::refusals::Refusals;
 use super::storage::Storage;
 use super::types::{Mutation, Refusal, call_deadline};
 use super::versions::Entry;
@@ -45,13 +45,13 @@ pub struct Store {
     pub(super) view: Arc<View>,
     pub(super) peers: Arc<Peers>,
     pub(super) throttle: Arc<Throttle>,
-    pub(super) losses: Arc<SplitLosses>,
+    pub(super) losses: Arc<PartitionLosses>,
     pub(super) confirmations: Arc<Confirmations>,
-    pub(super) refusals: Arc<Refusals>,
+    pub(super) guard: Arc<PartitionGuard>,
     pub(super) legacy: Arc<LegacyNodes>,
     pub(super) lookup: Arc<Lookup>,
-    pub(super) outcomes: Arc<Outcomes>,
-    pub(super) receiver: Arc<CopyReceiver>,
+    pub(super) dedup: Arc<Deduplicator>,
+    pub(super) receiver: Arc<ReplicaReceiver>,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) primary: Arc<Primary>,
     pub(super) writer: Arc<Writer>,
@@ -78,37 +78,37 @@ impl Store {
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
         let confirmations = Confirmations::new(&view);
-        let refusals = Refusals::new(&view, &throttle, &confirmations);
+        let guard = PartitionGuard::new(&view, &throttle, &confirmations);
         let legacy = LegacyNodes::new(&view, &storage);
         let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy);
-        let outcomes = Outcomes::new(&view, &peers, &storage, &lookup);
-        let receiver = CopyReceiver::new(&view, &storage, &losses, &outcomes);
-        let coordinator = Coordinator::new(&view, &peers, &storage, &losses, &legacy, &outcomes);
-        let primary = Primary::new(&view, &storage, &legacy, &lookup, &outcomes, &coordinator);
-        let writer = Writer::new(&view, &peers, &refusals, &primary, limits);
+        let dedup = Deduplicator::new(&view, &peers, &storage, &lookup);
+        let receiver = ReplicaReceiver::new(&view, &storage, &losses, &dedup);
+        let coordinator = Coordinator::new(&view, &peers, &storage, &losses, &legacy, &dedup);
+        let primary = Primary::new(&view, &storage, &legacy, &lookup, &dedup, &coordinator);
+        let writer = Writer::new(&view, &peers, &guard, &primary, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
-        let members = Members::new(&view, &peers, &confirmations, &refusals, &losses);
+        let members = Members::new(&view, &peers, &confirmations, &guard, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         Store {
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
-            fetcher: Fetcher::new(&view, &storage, &refusals, &lookup, &expiry),
-            scanner: Scanner::new(&view, &storage, &throttle, &refusals, &lookup, &expiry),
-            lister: Lister::new(&view, &peers, &refusals),
+            fetcher: Fetcher::new(&view, &storage, &guard, &lookup, &expiry),
+            scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
+            lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members),
-            puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &outcomes),
+            puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
             sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver),
-            restart: Restart::new(&view, &storage, &refusals, &outcomes, &consensus),
+            restart: Restart::new(&view, &storage, &guard, &dedup, &consensus),
             storage,
             view,
             peers,
             throttle,
             losses,
             confirmations,
-            refusals,
+            guard,
             legacy,
             lookup,
-            outcomes,
+            dedup,
             receiver,
             coordinator,
             primary,

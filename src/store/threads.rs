@@ -6,11 +6,11 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::cluster::watchdog::watch_calls;
-use super::copies::stalled_writes::finish_stalled_writes;
 use super::legacy::{Checker, SYNC_INTERVAL};
 use super::moving::status_exchange::POLL_INTERVAL;
 use super::moving::sweeper::LastSweep;
 use super::placement::NodeId;
+use super::replication::stalled_writes::finish_stalled_writes;
 use super::store::Store;
 use super::table::Cursor;
 use crate::error::Error;
@@ -74,8 +74,8 @@ fn move_keys(store: &Store) {
     let (mut last_sweep, mut told) = (LastSweep::default(), Vec::new());
     while !view.is_stopped() {
         let changes = view.changes();
-        store.refusals.tell_missing(&mut told);
-        store.refusals.remember_members(&view.routing());
+        store.guard.tell_missing(&mut told);
+        store.guard.remember_members(&view.routing());
         if store.restart.recover_step() {
             continue;
         }
@@ -86,7 +86,7 @@ fn move_keys(store: &Store) {
             store.puller.log_received();
             store.restart.save_use();
             // A node without a directory, which copied from others with one.
-            store.outcomes.confirm_recovered_writes();
+            store.dedup.confirm_recovered_writes();
             if !store.sweeper.sweep_if_due(&mut last_sweep) {
                 view.wait_for_change(changes, IDLE_INTERVAL);
             }

@@ -1,6 +1,6 @@
 //! `Columns`: which columns of a table hold the key and the value.
 
-use super::header::{CHOOSE_COLUMNS, Top, name_at, named};
+use super::header::{CHOOSE_COLUMNS, Preamble, name_at, named};
 use super::rows::Row;
 use crate::bulk::format::ReadOptions;
 use crate::plural::counted;
@@ -35,7 +35,7 @@ impl Columns {
     }
 
     /// The columns that are asked for, or the obvious ones. Otherwise what to ask for.
-    pub fn of(top: &Top<'_>, options: &ReadOptions) -> Result<Columns, String> {
+    pub fn of(top: &Preamble<'_>, options: &ReadOptions) -> Result<Columns, String> {
         let names = names_of(top, options.is_ragged);
         let all = match top.header {
             Some(_) => format!("the columns {names:?}").replace(['[', ']'], ""),
@@ -94,7 +94,7 @@ impl Columns {
     }
 }
 
-fn names_of(top: &Top<'_>, is_ragged: bool) -> Vec<String> {
+fn names_of(top: &Preamble<'_>, is_ragged: bool) -> Vec<String> {
     let mut lengths = Vec::from_iter(top.data.iter().map(Row::len).filter(|length| *length > 1));
     lengths.sort_unstable();
     let usual = lengths.get(lengths.len().saturating_sub(1) / 2).copied();

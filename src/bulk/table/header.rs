@@ -1,4 +1,4 @@
-//! `Top`: what stands above the data of a table: titles, comments and the header.
+//! `Preamble`: what stands above the data of a table: titles, comments and the header.
 
 use super::origin::Origin;
 use super::rows::Row;
@@ -17,26 +17,26 @@ pub(super) const CHOOSE_COLUMNS: &str =
     "choose two with --columns KEY,VALUE, or keep all with --columns KEY --rest-as-json";
 
 /// The rows of a sample by their roles. Titles are in neither.
-pub(super) struct Top<'a> {
+pub(super) struct Preamble<'a> {
     pub header: Option<&'a Row>,
     pub data: &'a [Row],
 }
 
-impl<'a> Top<'a> {
+impl<'a> Preamble<'a> {
     /// The top of these rows, or why it is ambiguous. Adds what is doubtful to `warnings`.
     pub fn of(
         rows: &'a [Row],
         origin: Origin,
         options: &ReadOptions,
         warnings: &mut Vec<String>,
-    ) -> Result<Top<'a>, String> {
+    ) -> Result<Preamble<'a>, String> {
         let data = if origin == Origin::Other {
             &rows[comments(rows)..]
         } else {
             rows
         };
         if let Some(at) = header_of(data, origin, options) {
-            return Ok(Top {
+            return Ok(Preamble {
                 header: Some(&data[at]),
                 data: &data[at + 1..],
             });
@@ -51,7 +51,7 @@ impl<'a> Top<'a> {
                 None => (),
             }
         }
-        Ok(Top { header: None, data })
+        Ok(Preamble { header: None, data })
     }
 }
 

@@ -1,4 +1,4 @@
-//! `Table`: reads the pairs of a TSV or CSV file.
+//! `TableReader`: reads the pairs of a TSV or CSV file.
 //!
 //! Its first lines, the sample, decide how all are read: who wrote it (`origin`), how rows are split (`dialect`),
 //! where the data begins (`header`), and which `columns` count. A later row that does not fit is bad; it never
@@ -18,13 +18,13 @@ use super::lines::{Lines, NOT_UTF8, Sample};
 use super::tsv::{BYTE_ORDER_MARK, BadLine, unescape};
 use columns::{Columns, Values};
 use dialect::{Dialect, Quoting, ambiguity, name_of};
-use header::Top;
+use header::Preamble;
 use rows::{Row, Splitter};
 
 pub(super) use columns::DUMP_HEADER;
 pub(super) use origin::Origin;
 
-pub(super) struct Table {
+pub(super) struct TableReader {
     dialect: Dialect,
     splitter: Splitter,
     columns: Columns,
@@ -37,10 +37,10 @@ pub(super) struct Table {
     ragged: Option<usize>,
 }
 
-impl Table {
+impl TableReader {
     /// A table in the format of a dump.
-    pub fn of_dump() -> Table {
-        Table {
+    pub fn of_dump() -> TableReader {
+        TableReader {
             dialect: Dialect::DUMP,
             splitter: Dialect::DUMP.splitter(),
             columns: Columns::two(),
@@ -57,7 +57,7 @@ impl Table {
         origin: Origin,
         options: &ReadOptions,
         warnings: &mut Vec<String>,
-    ) -> Result<Table, String> {
+    ) -> Result<TableReader, String> {
         let dialect = Dialect::of(sample, origin, options, warnings)?;
         let origin = if dialect.quoting == Quoting::Escapes {
             origin
@@ -66,13 +66,13 @@ impl Table {
         };
         let rows = dialect.splitter().rows_of(sample);
         if rows.is_empty() {
-            return Ok(Table {
+            return Ok(TableReader {
                 dialect,
                 splitter: dialect.splitter(),
-                ..Table::of_dump()
+                ..TableReader::of_dump()
             });
         }
-        let top = Top::of(&rows, origin, options, warnings)?;
+        let top = Preamble::of(&rows, origin, options, warnings)?;
         let is_foreign = origin == Origin::Other || top.header.is_some();
         let is_padded = |row: &&Row| {
             let mut fields = row.fields().enumerate();
@@ -93,7 +93,7 @@ impl Table {
             ));
         }
         let columns = Columns::of(&top, options)?;
-        Ok(Table {
+        Ok(TableReader {
             dialect,
             splitter: dialect.splitter(),
             ragged: options.is_ragged.then(|| columns.needed()),

@@ -37,8 +37,8 @@ pub(crate) struct View {
     pub retries: AtomicU64,
     storage: Arc<Storage>,
     rebalance: Mutex<Rebalance>,
-    /// The epoch of the membership for which the rebalance accounts.
-    rebalanced_epoch: AtomicU64,
+    /// The revision of the membership for which the rebalance accounts.
+    rebalanced_revision: AtomicU64,
     routing: ArcSwap<Routing>,
     changes: ChangeSignal,
     /// Until when confirmations let this node serve, by [`clock_ms`](View::clock_ms). Not limited where
@@ -57,7 +57,7 @@ impl View {
         replicas: Option<usize>,
         stopped: Shutdown,
     ) -> Arc<View> {
-        let epoch = node.epoch();
+        let revision = node.revision();
         let state = Rebalance::new(NodeId::from(&node.snapshot().own), replicas);
         Arc::new(View {
             node,
@@ -67,7 +67,7 @@ impl View {
             storage: storage.clone(),
             routing: ArcSwap::from_pointee(state.routing()),
             rebalance: Mutex::new(state),
-            rebalanced_epoch: AtomicU64::new(epoch),
+            rebalanced_revision: AtomicU64::new(revision),
             changes: ChangeSignal::default(),
             quorum_until: AtomicU64::new(u64::MAX),
             stopped,
@@ -167,30 +167,30 @@ impl View {
         silent.map(|(location, _)| location).collect()
     }
 
-    /// The epoch of the membership for which the rebalance accounts.
-    pub fn members_epoch(&self) -> u64 {
-        self.rebalanced_epoch.load(Acquire)
+    /// The revision of the membership for which the rebalance accounts.
+    pub fn members_revision(&self) -> u64 {
+        self.rebalanced_revision.load(Acquire)
     }
 
-    /// The rebalance accounts for this epoch of the membership now.
-    pub fn set_members_epoch(&self, epoch: u64) {
-        self.rebalanced_epoch.store(epoch, Release);
+    /// The rebalance accounts for this revision of the membership now.
+    pub fn set_members_revision(&self, revision: u64) {
+        self.rebalanced_revision.store(revision, Release);
         self.notify();
     }
 
     /// Does the rebalance account for all that membership has published?
     pub fn knows_members(&self) -> bool {
-        self.rebalanced_epoch.load(Acquire) == self.node.epoch()
+        self.rebalanced_revision.load(Acquire) == self.node.revision()
     }
 
     /// Waits until the routing accounts for what membership has published, for `timeout` at
     /// most. Returns whether it does.
     pub fn wait_for_members(&self, timeout: Duration) -> bool {
-        let (epoch, deadline) = (self.node.epoch(), Instant::now() + timeout);
+        let (revision, deadline) = (self.node.revision(), Instant::now() + timeout);
         loop {
             let changes = self.changes();
             let left = deadline.saturating_duration_since(Instant::now());
-            let is_updated = self.rebalanced_epoch.load(Acquire) >= epoch;
+            let is_updated = self.rebalanced_revision.load(Acquire) >= revision;
             if is_updated || left.is_zero() || self.is_stopped() {
                 return is_updated;
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 
-use super::state::Standing;
+use super::state::LeaseStatus;
 use crate::location::Location;
 use crate::store::placement::NodeId;
 use crate::sys::Instant;
@@ -13,7 +13,7 @@ use crate::sys::Instant;
 pub struct Agreement {
     /// The zero of the core's clock.
     started: Instant,
-    standing: ArcSwapOption<Standing>,
+    standing: ArcSwapOption<LeaseStatus>,
 }
 
 impl Default for Agreement {
@@ -27,7 +27,7 @@ impl Default for Agreement {
 
 impl Agreement {
     /// What the store acts on. None while it follows gossip. Never blocks.
-    pub fn standing(&self) -> Option<Arc<Standing>> {
+    pub fn standing(&self) -> Option<Arc<LeaseStatus>> {
         self.standing.load_full()
     }
 
@@ -53,7 +53,7 @@ impl Agreement {
     }
 
     /// Publishes a standing, and returns the one before.
-    pub(super) fn replace(&self, standing: Option<Arc<Standing>>) -> Option<Arc<Standing>> {
+    pub(super) fn replace(&self, standing: Option<Arc<LeaseStatus>>) -> Option<Arc<LeaseStatus>> {
         self.standing.swap(standing)
     }
 }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::store::placement::NodeId;
 
 /// The most members, and the most absent ones. Stores are for dozens of nodes.
-pub(super) const MAX_SEATS: usize = 1_000;
+pub(super) const MAX_VOTING_MEMBERS: usize = 1_000;
 
 /// Names a data directory, or a process without one.
 pub type Voter = u64;
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seat {
+pub struct VotingMember {
     /// Who votes.
     pub voter: Voter,
     /// Who holds keys.
@@ -25,7 +25,7 @@ pub struct Seat {
 
 /// Orders configurations: a node takes the largest that it hears of.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stamp {
+pub struct ConfigurationId {
     /// Grows when consensus begins, and when an operator overrides a majority.
     pub era: u64,
     /// Counts the decisions since consensus began.
@@ -36,7 +36,7 @@ pub struct Stamp {
 
 /// What is known of the end of a member. A refused connection tells nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fate {
+pub enum ExitStatus {
     /// Its process has ended. Its voter may return with its directory.
     Ended,
     /// Its process has ended, and its voter with it.
@@ -46,27 +46,27 @@ pub enum Fate {
 }
 
 /// The members of whose end something is known.
-pub type Fates = BTreeMap<NodeId, Fate>;
+pub type ExitStatuses = BTreeMap<NodeId, ExitStatus>;
 
 /// The members of one epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
     /// Its place in the order.
-    pub stamp: Stamp,
+    pub stamp: ConfigurationId,
     /// The members. None while the store follows gossip.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<VotingMember>,
     /// Those that were dropped since the store was last settled and may return. They may have the only
     /// copies of some keys.
-    pub absent: Vec<Seat>,
+    pub absent: Vec<VotingMember>,
 }
 
-impl Seat {
+impl VotingMember {
     /// What follows from the end of its process.
-    pub(super) fn fate_at_exit(&self) -> Fate {
+    pub(super) fn fate_at_exit(&self) -> ExitStatus {
         if self.is_durable {
-            Fate::Ended
+            ExitStatus::Ended
         } else {
-            Fate::Lost
+            ExitStatus::Lost
         }
     }
 }
@@ -78,7 +78,7 @@ impl Configuration {
     }
 
     /// The seat of that voter.
-    pub fn seat(&self, voter: Voter) -> Option<&Seat> {
+    pub fn seat(&self, voter: Voter) -> Option<&VotingMember> {
         self.seats.iter().find(|seat| seat.voter == voter)
     }
 
@@ -94,25 +94,26 @@ impl Configuration {
     }
 
     /// The members and the absent ones.
-    pub(super) fn known(&self) -> impl Iterator<Item = &Seat> {
+    pub(super) fn known(&self) -> impl Iterator<Item = &VotingMember> {
         self.seats.iter().chain(&self.absent)
     }
 
     /// May the member `me` act on the word of these voters? They must be more than half. Exactly half will
     /// do if all others are lost: then none of those can act on the other half. Fewer will do only if an
     /// operator has declared all others gone.
-    pub fn is_quorum(&self, me: Voter, voters: &[Voter], fates: &Fates) -> bool {
+    pub fn is_quorum(&self, me: Voter, voters: &[Voter], fates: &ExitStatuses) -> bool {
         let others = self
             .seats
             .iter()
             .filter(|seat| !voters.contains(&seat.voter));
         let (missing, all) = (others.clone().count(), self.seats.len());
         let needed = if 2 * missing == all {
-            Fate::Lost
+            ExitStatus::Lost
         } else {
-            Fate::Declared
+            ExitStatus::Declared
         };
-        let is_gone = |seat: &Seat| seat.voter != me && fates.get(&seat.node) >= Some(&needed);
+        let is_gone =
+            |seat: &VotingMember| seat.voter != me && fates.get(&seat.node) >= Some(&needed);
         2 * missing < all || others.into_iter().all(is_gone)
     }
 }

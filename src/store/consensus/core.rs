@@ -5,12 +5,12 @@ mod inputs;
 
 use std::collections::BTreeSet;
 
-use super::configuration::{Configuration, Fate, Fates, Seat};
+use super::configuration::{Configuration, ExitStatus, ExitStatuses, VotingMember};
 use super::leases::Leases;
-use super::peers::{CONTACT_MS, Peers, SILENCE_MS};
+use super::paxos::{Ballot, PaxosState};
+use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS};
 use super::report::Report;
-use super::state::{Promises, Sight, Standing};
-use super::synod::{Ballot, Synod};
+use super::state::{LeaseStatus, LocalView, Promises};
 use crate::location::Location;
 use crate::store::placement::NodeId;
 
@@ -18,15 +18,15 @@ use crate::store::placement::NodeId;
 #[derive(Debug)]
 pub struct Core {
     /// The seat that it has or wants.
-    me: Seat,
+    me: VotingMember,
     configuration: Configuration,
-    synod: Synod<Configuration>,
-    fates: Fates,
+    synod: PaxosState<Configuration>,
+    fates: ExitStatuses,
     leases: Leases,
     /// Outlasts the epoch in which it was granted, but not the seat.
     lease_until: u64,
-    peers: Peers,
-    sight: Sight,
+    peers: PeerReports,
+    sight: LocalView,
     /// The nodes that run a program without consensus.
     older: BTreeSet<Location>,
     /// The last placement in which it has served, while it is dormant.
@@ -44,13 +44,13 @@ pub struct Core {
 impl Core {
     /// A process that starts as `node` with these promises. They are empty but for the voter if it is new.
     pub fn new(now: u64, mut node: NodeId, is_durable: bool, promises: Promises) -> Core {
-        let sight = Sight {
+        let sight = LocalView {
             generation: node.generation,
-            ..Sight::default()
+            ..LocalView::default()
         };
         node.generation = node.generation.max(promises.generation.saturating_add(1));
         Core {
-            me: Seat {
+            me: VotingMember {
                 voter: promises.voter,
                 node,
                 is_durable,
@@ -58,10 +58,10 @@ impl Core {
             },
             configuration: promises.configuration,
             synod: promises.synod,
-            fates: Fates::new(),
+            fates: ExitStatuses::new(),
             leases: Leases::new(now),
             lease_until: 0,
-            peers: Peers::default(),
+            peers: PeerReports::default(),
             sight,
             older: BTreeSet::new(),
             served: BTreeSet::new(),
@@ -114,13 +114,13 @@ impl Core {
     }
 
     /// What the store acts on. None while it follows gossip.
-    pub fn standing(&self, now: u64) -> Option<Standing> {
+    pub fn standing(&self, now: u64) -> Option<LeaseStatus> {
         let has_stopped = self
             .refuses_at
             .is_some_and(|at| now >= at.max(self.lease_until));
         let seats = self.configuration.seats.iter();
         let awaited = seats.filter(|seat| has_stopped && !self.reaches(now, seat, CONTACT_MS));
-        (!self.configuration.is_dormant()).then(|| Standing {
+        (!self.configuration.is_dormant()).then(|| LeaseStatus {
             me: self.me.node.clone(),
             configuration: self.configuration.clone(),
             lease_until: self.lease_until,
@@ -153,7 +153,7 @@ impl Core {
         }
     }
 
-    fn reaches(&self, now: u64, seat: &Seat, within: u64) -> bool {
+    fn reaches(&self, now: u64, seat: &VotingMember, within: u64) -> bool {
         seat.voter == self.me.voter || self.peers.has_contact(now, seat.voter, within)
     }
 
@@ -161,9 +161,11 @@ impl Core {
     /// drops nobody. A voter that keeps its seat as another process has ended the one before.
     fn vote_counts(&self, now: u64) -> bool {
         self.synod.accepted.as_ref().is_some_and(|(_, next)| {
-            let is_free = |seat: &Seat| {
-                let has_ended =
-                    matches!(self.fates.get(&seat.node), Some(Fate::Ended | Fate::Lost));
+            let is_free = |seat: &VotingMember| {
+                let has_ended = matches!(
+                    self.fates.get(&seat.node),
+                    Some(ExitStatus::Ended | ExitStatus::Lost)
+                );
                 next.seat(seat.voter).is_some()
                     || has_ended
                     || !self.leases.is_bound_to(now, seat.voter)

@@ -12,12 +12,12 @@ use std::time::Duration;
 use log::{debug, info, warn};
 
 use super::agreement::Agreement;
-use super::configuration::Stamp;
+use super::configuration::ConfigurationId;
 use super::core::Core;
 use super::file::PromiseFile;
-use super::peers::SILENCE_MS;
+use super::peer_reports::SILENCE_MS;
 use super::report::Report;
-use super::state::{Promises, Sight, Standing};
+use super::state::{LeaseStatus, LocalView, Promises};
 use super::wire::{from_report, to_report};
 use crate::diststore::{self as wire, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
@@ -46,7 +46,7 @@ const PARALLEL: usize = 32;
 /// What the consensus needs of its store. Called on any thread, without a lock; may block briefly.
 pub trait Host: Send + Sync {
     /// What it knows now. None unless splits stop it.
-    fn sight(&self) -> Option<Sight>;
+    fn sight(&self) -> Option<LocalView>;
     /// The configuration has changed.
     fn on_change(&self);
     /// Promises cannot be saved.
@@ -209,7 +209,7 @@ impl Consensus {
             .iter()
             .map(|seat| &seat.node.location);
         let others: Vec<_> = members.filter(|at| **at != before.me.location).collect();
-        let must_vote = |it: Arc<Standing>| {
+        let must_vote = |it: Arc<LeaseStatus>| {
             let is_seated = it.configuration.contains(&it.me);
             is_seated && !it.configuration.placement().is_empty() && Instant::now() < deadline
         };
@@ -312,13 +312,13 @@ impl Consensus {
     }
 
     /// Tells the store and the log what has changed at that time.
-    fn tell(&self, at: u64, before: Option<&Standing>, now: Option<&Standing>) {
-        let stamp = |it: &Standing| it.configuration.stamp;
+    fn tell(&self, at: u64, before: Option<&LeaseStatus>, now: Option<&LeaseStatus>) {
+        let stamp = |it: &LeaseStatus| it.configuration.stamp;
         if before.map(stamp) != now.map(stamp) {
             self.host.on_change();
             match now.map(|it| &it.configuration) {
                 Some(it) => {
-                    let (Stamp { era, epoch, .. }, members) =
+                    let (ConfigurationId { era, epoch, .. }, members) =
                         (it.stamp, counted(it.seats.len(), "member"));
                     info!("agreed on {members} (configuration {era}.{epoch})");
                     debug!("{it:?}");

@@ -1,7 +1,7 @@
 //! Consensus: with `--on-split stop`, the members of a store choose who its next members are.
 //!
 //! The members at one time are a [`Configuration`]. They choose the next one by single-decree Paxos
-//! ([`Synod`]). The rebalance takes its placements from these configurations and from nothing else.
+//! ([`PaxosState`]). The rebalance takes its placements from these configurations and from nothing else.
 //! Gossip only tells where nodes are, and which processes are known to have ended.
 //!
 //! There is one message, the [`Report`], which is a node's state. Each node exchanges it with each other
@@ -25,12 +25,12 @@
 //!
 //! A *voter* is a random number that lasts as long as its promises: with a data directory for good, without
 //! one as long as the process. Keys are held by a [`NodeId`](super::placement::NodeId), which lasts until
-//! the process ends or is dropped. A [`Seat`] has both.
+//! the process ends or is dropped. A [`VotingMember`] has both.
 //!
 //! # Older programs
 //!
 //! A node without a configuration, or with one without seats, is *dormant*: its store follows gossip and
-//! the older [`quorum`](super::splits::quorum). A settled placement whose members all send reports becomes the first
+//! the older [`quorum`](super::partitions::quorum). A settled placement whose members all send reports becomes the first
 //! configuration of an era. When an older program joins, the members choose to be dormant again.
 //!
 //! # Why not Raft
@@ -47,19 +47,28 @@ mod core;
 mod driver;
 mod file;
 mod leases;
-mod peers;
+mod paxos;
+mod peer_reports;
 mod plan;
 mod report;
 mod state;
-mod synod;
 mod wire;
 
 pub use self::core::Core;
 pub(super) use agreement::Agreement;
-pub use configuration::{Configuration, Fate, Fates, Seat, Stamp, Voter};
+pub use configuration::{
+    Configuration, ConfigurationId, ExitStatus, ExitStatuses, Voter, VotingMember,
+};
 pub(super) use driver::{Consensus, Host, waits_for};
 pub(super) use file::PromiseFile;
 pub use leases::LEASE_MS;
+pub use paxos::{Ballot, PaxosState};
 pub use report::Report;
-pub use state::{Promises, Sight, Standing};
-pub use synod::{Ballot, Synod};
+pub use state::{LeaseStatus, LocalView, Promises};
+
+// The names under which these types were released.
+#[doc(hidden)]
+pub use self::{
+    ConfigurationId as Stamp, ExitStatus as Fate, ExitStatuses as Fates, LeaseStatus as Standing,
+    LocalView as Sight, PaxosState as Synod, VotingMember as Seat,
+};

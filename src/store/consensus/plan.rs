@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::configuration::{Configuration, Fate, MAX_SEATS, Seat, Stamp, Voter};
+use super::configuration::{
+    Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, Voter, VotingMember,
+};
 use super::report::Report;
 use crate::location::Location;
 use crate::store::placement::NodeId;
@@ -38,7 +40,7 @@ impl Plan<'_> {
             (report.served == *settled && !report.sender.is_leaving).then(|| report.sender.clone())
         };
         Some(Configuration {
-            stamp: Stamp {
+            stamp: ConfigurationId {
                 era: self.current.stamp.era + 1,
                 epoch: 0,
                 founder: me.voter,
@@ -52,7 +54,7 @@ impl Plan<'_> {
     pub fn next(&self) -> Option<Configuration> {
         let current = self.current;
         let kept = current.seats.iter().filter_map(|seat| self.kept(seat));
-        let mut seats: Vec<Seat> = kept.collect();
+        let mut seats: Vec<VotingMember> = kept.collect();
         self.admit(&mut seats);
         // The last member does not leave before a node that is just joining can take its keys.
         let is_new = |at: &Location| current.seats.iter().all(|seat| seat.node.location != *at);
@@ -74,17 +76,18 @@ impl Plan<'_> {
         })
     }
 
-    fn fate(&self, seat: &Seat) -> Option<Fate> {
+    fn fate(&self, seat: &VotingMember) -> Option<ExitStatus> {
         self.own.fates.get(&seat.node).copied()
     }
 
     /// What becomes of a seat. None if it is dropped.
-    fn kept(&self, seat: &Seat) -> Option<Seat> {
+    fn kept(&self, seat: &VotingMember) -> Option<VotingMember> {
         let mut senders = self.reports.iter().map(|report| &report.sender);
         let wanted = senders.find(|sender| sender.voter == seat.voter);
         if let Some(restarted) = wanted.filter(|it| it.node.generation > seat.node.generation) {
-            let is_taken =
-                |other: &Seat| other != seat && other.node.location == restarted.node.location;
+            let is_taken = |other: &VotingMember| {
+                other != seat && other.node.location == restarted.node.location
+            };
             let mut running = self
                 .current
                 .seats
@@ -104,18 +107,18 @@ impl Plan<'_> {
         let is_shut_down = self.reports.iter().all(|report| report.sender.is_leaving);
         let has_ended = self
             .fate(seat)
-            .is_some_and(|fate| fate > Fate::Ended || !is_shut_down);
-        (!is_out_of_reach && !has_ended).then(|| Seat {
+            .is_some_and(|fate| fate > ExitStatus::Ended || !is_shut_down);
+        (!is_out_of_reach && !has_ended).then(|| VotingMember {
             is_leaving: seat.is_leaving || wanted.is_some_and(|it| it.is_leaving),
             ..seat.clone()
         })
     }
 
     /// Adds nodes that want a seat: so few that they do not take the majority with them if they vanish.
-    fn admit(&self, seats: &mut Vec<Seat>) {
+    fn admit(&self, seats: &mut Vec<VotingMember>) {
         let limit = match seats.len() {
-            0 => MAX_SEATS,
-            kept => (2 * kept - 1).clamp(2, MAX_SEATS),
+            0 => MAX_VOTING_MEMBERS,
+            kept => (2 * kept - 1).clamp(2, MAX_VOTING_MEMBERS),
         };
         for joiner in self.reports.iter().map(|report| &report.sender) {
             let is_awaited = self
@@ -134,31 +137,32 @@ impl Plan<'_> {
     }
 
     /// Who is absent beside these seats.
-    fn absent(&self, seats: &[Seat]) -> Vec<Seat> {
+    fn absent(&self, seats: &[VotingMember]) -> Vec<VotingMember> {
         let current = self.current;
         let placement = current.placement();
         let is_settled = self.settled == Some(&placement) && !placement.is_empty();
         let earlier = current.absent.iter().filter(|_| !is_settled);
         let absent = current.seats.iter().chain(earlier).filter(|seat| {
-            self.fate(seat) < Some(Fate::Lost) && seats.iter().all(|it| it.voter != seat.voter)
+            self.fate(seat) < Some(ExitStatus::Lost)
+                && seats.iter().all(|it| it.voter != seat.voter)
         });
-        absent.take(MAX_SEATS).cloned().collect()
+        absent.take(MAX_VOTING_MEMBERS).cloned().collect()
     }
 
     /// A majority that was declared gone may have chosen something else. A new era overrules that.
-    fn stamp(&self) -> Stamp {
+    fn stamp(&self) -> ConfigurationId {
         let Configuration { stamp, seats, .. } = self.current;
         let declared = seats
             .iter()
-            .filter(|seat| self.fate(seat) == Some(Fate::Declared));
+            .filter(|seat| self.fate(seat) == Some(ExitStatus::Declared));
         let epoch = stamp.epoch + 1;
         match 2 * declared.count() > seats.len() {
-            true => Stamp {
+            true => ConfigurationId {
                 era: stamp.era + 1,
                 epoch,
                 founder: self.own.sender.voter,
             },
-            false => Stamp { epoch, ..*stamp },
+            false => ConfigurationId { epoch, ..*stamp },
         }
     }
 }

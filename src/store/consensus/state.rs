@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::configuration::{Configuration, Voter};
-use super::synod::Synod;
+use super::paxos::PaxosState;
 use crate::location::Location;
 use crate::store::placement::NodeId;
 
 /// What gossip and the store know.
 #[derive(Debug, Clone, Default)]
-pub struct Sight {
+pub struct LocalView {
     /// The generation by which gossip knows this process.
     pub generation: i64,
     /// This node was told to leave.
@@ -34,12 +34,12 @@ pub struct Promises {
     /// The latest that it knows.
     pub configuration: Configuration,
     /// Its vote on the next one.
-    pub synod: Synod<Configuration>,
+    pub synod: PaxosState<Configuration>,
 }
 
 /// What the store acts on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct LeaseStatus {
     /// As whom this process holds keys, or will when it has a seat.
     pub me: NodeId,
     /// The members.

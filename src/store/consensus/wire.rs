@@ -1,9 +1,11 @@
 //! Conversions between the generated structs and those of the consensus.
 
-use super::configuration::{Configuration, Fate, MAX_SEATS, Seat, Stamp};
+use super::configuration::{
+    Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, VotingMember,
+};
+use super::paxos::{Ballot, PaxosState};
 use super::report::Report;
 use super::state::Promises;
-use super::synod::{Ballot, Synod};
 use crate::diststore as wire;
 use crate::store::placement::NodeId;
 
@@ -20,19 +22,19 @@ fn count(number: Option<i64>) -> Decoded<u64> {
 
 fn list<W, T>(items: Option<Vec<W>>, decode: impl Fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
     let items = items.unwrap_or_default();
-    if items.len() > MAX_SEATS {
-        return Err(format!("more than {MAX_SEATS} members"));
+    if items.len() > MAX_VOTING_MEMBERS {
+        return Err(format!("more than {MAX_VOTING_MEMBERS} members"));
     }
     items.into_iter().map(decode).collect()
 }
 
-fn to_seat(seat: &Seat) -> wire::Seat {
+fn to_seat(seat: &VotingMember) -> wire::Seat {
     let node = wire::NodeId::from(&seat.node);
     wire::Seat::new(seat.voter as i64, node, seat.is_durable, seat.is_leaving)
 }
 
-fn from_seat(seat: wire::Seat) -> Decoded<Seat> {
-    Ok(Seat {
+fn from_seat(seat: wire::Seat) -> Decoded<VotingMember> {
+    Ok(VotingMember {
         voter: seat.voter.unwrap_or(0) as u64,
         node: seat.node.ok_or("a seat without a node")?.try_into()?,
         is_durable: seat.is_durable.unwrap_or(false),
@@ -40,13 +42,13 @@ fn from_seat(seat: wire::Seat) -> Decoded<Seat> {
     })
 }
 
-fn to_stamp(stamp: Stamp) -> wire::Stamp {
+fn to_stamp(stamp: ConfigurationId) -> wire::Stamp {
     wire::Stamp::new(stamp.era as i64, stamp.epoch as i64, stamp.founder as i64)
 }
 
-fn from_stamp(stamp: Option<wire::Stamp>) -> Decoded<Stamp> {
+fn from_stamp(stamp: Option<wire::Stamp>) -> Decoded<ConfigurationId> {
     let stamp = stamp.ok_or("a missing stamp")?;
-    Ok(Stamp {
+    Ok(ConfigurationId {
         era: count(stamp.era)?,
         epoch: count(stamp.epoch)?,
         founder: stamp.founder.unwrap_or(0) as u64,
@@ -54,7 +56,7 @@ fn from_stamp(stamp: Option<wire::Stamp>) -> Decoded<Stamp> {
 }
 
 fn to_configuration(it: &Configuration) -> wire::Configuration {
-    let seats = |seats: &[Seat]| seats.iter().map(to_seat).collect::<Vec<_>>();
+    let seats = |seats: &[VotingMember]| seats.iter().map(to_seat).collect::<Vec<_>>();
     wire::Configuration::new(to_stamp(it.stamp), seats(&it.seats), seats(&it.absent))
 }
 
@@ -66,7 +68,7 @@ fn from_configuration(it: wire::Configuration) -> Decoded<Configuration> {
     })
 }
 
-fn to_vote(synod: &Synod<Configuration>) -> wire::Vote {
+fn to_vote(synod: &PaxosState<Configuration>) -> wire::Vote {
     let ballot = |ballot: Ballot| wire::Ballot::new(ballot.round as i64, ballot.voter as i64);
     let accepted = synod.accepted.as_ref().map(|(_, it)| to_configuration(it));
     wire::Vote::new(
@@ -84,20 +86,20 @@ fn from_ballot(ballot: Option<wire::Ballot>) -> Decoded<Ballot> {
     })
 }
 
-fn from_vote(vote: Option<wire::Vote>) -> Decoded<Synod<Configuration>> {
+fn from_vote(vote: Option<wire::Vote>) -> Decoded<PaxosState<Configuration>> {
     let vote = vote.ok_or("a missing vote")?;
     let accepted = match vote.accepted {
         Some(it) => Some((from_ballot(vote.accepted_in)?, from_configuration(it)?)),
         None => None,
     };
-    Ok(Synod {
+    Ok(PaxosState {
         promised: from_ballot(vote.promised)?,
         accepted,
     })
 }
 
 pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
-    let with = |fate: Fate| {
+    let with = |fate: ExitStatus| {
         let nodes = report.fates.iter().filter(|(_, it)| **it == fate);
         Some(nodes.map(|(node, _)| node.into()).collect())
     };
@@ -111,9 +113,9 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         vote: Some(to_vote(&report.synod)),
         vote_counts: Some(report.vote_counts),
         unheard: Some(report.unheard.iter().map(|voter| *voter as i64).collect()),
-        exited: with(Fate::Ended),
-        lost: with(Fate::Lost),
-        declared: with(Fate::Declared),
+        exited: with(ExitStatus::Ended),
+        lost: with(ExitStatus::Lost),
+        declared: with(ExitStatus::Declared),
         served: Some(report.served.iter().map(Into::into).collect()),
         grants: Some(report.grants),
     }
@@ -130,9 +132,9 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         })
     };
     let fates = [
-        with(report.exited, Fate::Ended)?,
-        with(report.lost, Fate::Lost)?,
-        with(report.declared, Fate::Declared)?,
+        with(report.exited, ExitStatus::Ended)?,
+        with(report.lost, ExitStatus::Lost)?,
+        with(report.declared, ExitStatus::Declared)?,
     ];
     Ok(Report {
         sender: from_seat(report.sender.ok_or("a message without its sender")?)?,

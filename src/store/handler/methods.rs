@@ -106,7 +106,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_topology(&self) -> thrift::Result<wire::Topology> {
-        self.refusals.admit_call().map_err(refused)?;
+        self.guard.admit_call().map_err(refused)?;
         let routing = self.view.routing();
         if !routing.is_serving() {
             return Err(refused("this node has not joined its network yet"));
@@ -186,7 +186,7 @@ impl StoreSyncHandler for StoreHandler {
         &self,
         ids: Vec<wire::WriteId>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        let replies = self.outcomes.recall_writes(ids);
+        let replies = self.dedup.recall_writes(ids);
         Ok(replies.into_iter().map(Into::into).collect())
     }
 
@@ -232,7 +232,7 @@ impl StoreSyncHandler for StoreHandler {
     ) -> thrift::Result<wire::RecentWrites> {
         let pull = Pull::try_from(pull).map_err(refused)?;
         let place = u64::try_from(place).map_err(|_| refused("a place before the first one"))?;
-        let writes = self.outcomes.writes_for(&pull, place);
+        let writes = self.dedup.writes_for(&pull, place);
         writes.ok_or_else(|| refused("this node is not ready to send"))
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::doubts::Doubts;
+use super::lag_tracker::LagTracker;
 use super::puts::{WaitingPut, WaitingPuts};
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
@@ -46,7 +46,7 @@ pub(crate) struct LegacyNodes {
     pub(super) view: Arc<View>,
     pub(super) storage: Arc<Storage>,
     /// What they may lack. Held to look or to change, never during a call.
-    pub doubts: Mutex<Doubts>,
+    pub doubts: Mutex<LagTracker>,
     /// Their values that are still to be written. Held likewise.
     pub waiting_puts: Mutex<WaitingPuts>,
 }

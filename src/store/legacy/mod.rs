@@ -16,7 +16,7 @@
 //! Calls `cluster` and `storage`.
 
 mod calls;
-mod doubts;
+mod lag_tracker;
 mod puts;
 mod sync;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use log::{debug, info};
 
 use super::calls::{HANDOVER_TIMEOUTS, LegacyNodes, TIMEOUTS};
-use super::doubts::Doubt;
+use super::lag_tracker::Lag;
 use crate::diststore::TStoreSyncClient;
 use crate::error::Error;
 use crate::location::Location;
@@ -121,7 +121,7 @@ impl LegacyNodes {
 
     /// Puts to a legacy node what it may lack of the keys whose primary this node is. True if
     /// all is in place.
-    fn put_all_in_doubt(&self, doubt: &Doubt) -> bool {
+    fn put_all_in_doubt(&self, doubt: &Lag) -> bool {
         // Until the rebalance has copied them, this node does not know all keys that it owns.
         let placement_id = self.view.routing().current().id();
         let has_all = || {

@@ -251,7 +251,7 @@ impl Lookup {
     }
 
     /// Waits until the coordinator of a write has finished it, for a second at most. False if it
-    /// has not, or is gone: then this node finishes the write itself (`copies::replay`), or waits for
+    /// has not, or is gone: then this node finishes the write itself (`replication::replay`), or waits for
     /// the later write that has replaced it.
     pub fn wait_for_write(&self, key: Key<'_>, version: i64) -> bool {
         let is_gone = |node: &NodeId| self.view.routing().is_gone(node);

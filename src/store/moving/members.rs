@@ -8,20 +8,20 @@ use crate::membership::Status;
 use crate::node::Node;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::consensus::{Host, Sight, Standing};
+use crate::store::consensus::{Host, LeaseStatus, LocalView};
+use crate::store::partitions::confirmations::Confirmations;
+use crate::store::partitions::guard::PartitionGuard;
+use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
-use crate::store::splits::confirmations::Confirmations;
-use crate::store::splits::losses::SplitLosses;
-use crate::store::splits::refusals::Refusals;
 
 /// Brings changes of the members into the rebalance. Shared by threads.
 pub(crate) struct Members {
     view: Arc<View>,
     peers: Arc<Peers>,
     confirmations: Arc<Confirmations>,
-    refusals: Arc<Refusals>,
-    losses: Arc<SplitLosses>,
+    guard: Arc<PartitionGuard>,
+    losses: Arc<PartitionLosses>,
 }
 
 impl Members {
@@ -29,14 +29,14 @@ impl Members {
         view: &Arc<View>,
         peers: &Arc<Peers>,
         confirmations: &Arc<Confirmations>,
-        refusals: &Arc<Refusals>,
-        losses: &Arc<SplitLosses>,
+        guard: &Arc<PartitionGuard>,
+        losses: &Arc<PartitionLosses>,
     ) -> Arc<Members> {
         Arc::new(Members {
             view: view.clone(),
             peers: peers.clone(),
             confirmations: confirmations.clone(),
-            refusals: refusals.clone(),
+            guard: guard.clone(),
             losses: losses.clone(),
         })
     }
@@ -44,13 +44,13 @@ impl Members {
     /// Takes over the members from the consensus or, without one, from gossip.
     /// Called by the node's and the store's own threads: it may compute a ring.
     pub fn update_rebalance(&self) {
-        let epoch = self.view.node.epoch();
+        let revision = self.view.node.revision();
         if self.view.routing().stops_on_split() {
             self.view.node.require_proof();
         }
         self.confirmations.update_quorum();
         let mut rebalance = self.view.rebalance();
-        let is_news = self.view.members_epoch() != epoch;
+        let is_news = self.view.members_revision() != revision;
         let mut dropped = Vec::new();
         if let Some(standing) = self.view.agreement.standing() {
             let (authority, members) = by_consensus(&standing);
@@ -66,10 +66,10 @@ impl Members {
             .for_each(|node| self.peers.close_connections(&node.location));
         if is_news {
             self.confirmations.update_quorum();
-            self.view.set_members_epoch(epoch);
+            self.view.set_members_revision(revision);
         }
         let routing = self.view.routing();
-        self.refusals.remember_members(&routing);
+        self.guard.remember_members(&routing);
         self.losses.update(&self.view.node, &routing);
     }
 
@@ -93,7 +93,7 @@ impl Members {
 }
 
 impl Host for Members {
-    fn sight(&self) -> Option<Sight> {
+    fn sight(&self) -> Option<LocalView> {
         let routing = self.view.routing();
         let sight = || sight(&self.view.node, &routing, self.view.is_current(&routing));
         routing.stops_on_split().then(sight)
@@ -125,8 +125,8 @@ fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
 }
 
 /// The processes that take part, as the members have agreed. A process without a seat knows only itself.
-fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
-    let Standing {
+fn by_consensus(standing: &LeaseStatus) -> (Authority, MemberSnapshot) {
+    let LeaseStatus {
         me, configuration, ..
     } = standing;
     let is_member = configuration.contains(me);
@@ -151,10 +151,10 @@ fn by_consensus(standing: &Standing) -> (Authority, MemberSnapshot) {
 }
 
 /// What the consensus is told of gossip and of a store with that snapshot, which `may_act` by it or not.
-fn sight(node: &Node, routing: &Routing, may_act: bool) -> Sight {
+fn sight(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
     let snapshot = node.snapshot();
     let placement = || routing.current().members().cloned().collect();
-    Sight {
+    LocalView {
         generation: snapshot.own.generation,
         is_leaving: snapshot.own.status == Status::Left,
         ring: snapshot

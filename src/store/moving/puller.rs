@@ -16,11 +16,11 @@ use crate::plural::counted;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::{Throttle, yield_to_clients};
 use crate::store::cluster::view::View;
+use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
-use crate::store::once::duplicates::Outcomes;
+use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
-use crate::store::splits::losses::SplitLosses;
 use crate::store::storage::Storage;
 use crate::store::table::bucket_of;
 use crate::store::wire::from_page;
@@ -41,8 +41,8 @@ pub(crate) struct Puller {
     peers: Arc<Peers>,
     storage: Arc<Storage>,
     throttle: Arc<Throttle>,
-    losses: Arc<SplitLosses>,
-    outcomes: Arc<Outcomes>,
+    losses: Arc<PartitionLosses>,
+    dedup: Arc<Deduplicator>,
     /// Keys received in the current rebalance.
     pub received: AtomicU64,
     /// The source of the last page reported that its clients keep it busy.
@@ -58,8 +58,8 @@ impl Puller {
         peers: &Arc<Peers>,
         storage: &Arc<Storage>,
         throttle: &Arc<Throttle>,
-        losses: &Arc<SplitLosses>,
-        outcomes: &Arc<Outcomes>,
+        losses: &Arc<PartitionLosses>,
+        dedup: &Arc<Deduplicator>,
     ) -> Puller {
         Puller {
             view: view.clone(),
@@ -67,7 +67,7 @@ impl Puller {
             storage: storage.clone(),
             throttle: throttle.clone(),
             losses: losses.clone(),
-            outcomes: outcomes.clone(),
+            dedup: dedup.clone(),
             received: AtomicU64::default(),
             source_is_busy: AtomicBool::default(),
             #[cfg(feature = "testing")]
@@ -141,12 +141,12 @@ impl Puller {
                     let key = Key::new(&key);
                     debug!("received {key}");
                     self.losses.compare(&self.storage.table, key, &entry);
-                    self.outcomes.on_missed(key, entry.version);
+                    self.dedup.on_missed(key, entry.version);
                     last = self.storage.keep(key, entry).max(last);
                 }
                 let is_last = page.next.is_none();
                 if !self.storage.disk().wait(last)
-                    || (is_last && !self.outcomes.pull_writes(source, &pull))
+                    || (is_last && !self.dedup.pull_writes(source, &pull))
                 {
                     return false;
                 }

@@ -15,11 +15,11 @@ use log::{debug, info};
 
 use crate::plural::counted;
 use crate::store::cluster::view::View;
-use crate::store::copies::receiver::CopyReceiver;
 use crate::store::durable::row::Change;
 use crate::store::legacy::LegacyNodes;
 use crate::store::lookup::Lookup;
 use crate::store::placement::Key;
+use crate::store::replication::receiver::ReplicaReceiver;
 use crate::store::storage::Storage;
 use crate::store::table::{STRIPES, Tombstone};
 use crate::sys::Instant;
@@ -50,7 +50,7 @@ pub(crate) struct Sweeper {
     storage: Arc<Storage>,
     legacy: Arc<LegacyNodes>,
     lookup: Arc<Lookup>,
-    receiver: Arc<CopyReceiver>,
+    receiver: Arc<ReplicaReceiver>,
 }
 
 impl Sweeper {
@@ -59,7 +59,7 @@ impl Sweeper {
         storage: &Arc<Storage>,
         legacy: &Arc<LegacyNodes>,
         lookup: &Arc<Lookup>,
-        receiver: &Arc<CopyReceiver>,
+        receiver: &Arc<ReplicaReceiver>,
     ) -> Sweeper {
         Sweeper {
             view: view.clone(),

@@ -7,9 +7,9 @@ use log::debug;
 
 use crate::store::cluster::view::View;
 use crate::store::lookup::{Lookup, cut_to_reply};
+use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::ReadRoute;
-use crate::store::splits::refusals::Refusals;
 use crate::store::storage::Storage;
 use crate::store::types::{Refusal, call_deadline};
 use crate::store::versions::Entry;
@@ -20,7 +20,7 @@ use crate::sys::{Instant, thread};
 pub(crate) struct Fetcher {
     view: Arc<View>,
     storage: Arc<Storage>,
-    refusals: Arc<Refusals>,
+    guard: Arc<PartitionGuard>,
     lookup: Arc<Lookup>,
     expiry: Arc<Expiry>,
 }
@@ -29,14 +29,14 @@ impl Fetcher {
     pub fn new(
         view: &Arc<View>,
         storage: &Arc<Storage>,
-        refusals: &Arc<Refusals>,
+        guard: &Arc<PartitionGuard>,
         lookup: &Arc<Lookup>,
         expiry: &Arc<Expiry>,
     ) -> Arc<Fetcher> {
         Arc::new(Fetcher {
             view: view.clone(),
             storage: storage.clone(),
-            refusals: refusals.clone(),
+            guard: guard.clone(),
             lookup: lookup.clone(),
             expiry: expiry.clone(),
         })
@@ -55,7 +55,7 @@ impl Fetcher {
 
     /// Where `key` is read first. Unavailable if only [`fetch_until`](Fetcher::fetch_until) can answer.
     pub fn direct_route(&self, key: Key<'_>) -> ReadRoute {
-        match !self.view.node.has_legacy() && self.refusals.admit_call().is_ok() {
+        match !self.view.node.has_legacy() && self.guard.admit_call().is_ok() {
             true => self.view.read_route(key),
             false => ReadRoute::Unavailable,
         }
@@ -95,7 +95,7 @@ impl Fetcher {
     /// Is this what a client gets, or is there more to do? What has expired is deleted first.
     fn may_answer(&self, held: Option<&Entry>) -> bool {
         held.map_or_else(
-            || self.refusals.check_missing().is_ok(),
+            || self.guard.check_missing().is_ok(),
             |entry| !entry.has_expired(self.view.node.time()),
         )
     }
@@ -118,7 +118,7 @@ impl Fetcher {
         keys: &[Key<'_>],
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, Refusal> {
-        self.refusals.admit_call()?;
+        self.guard.admit_call()?;
         let mut held = self.lookup.read_latest(keys, deadline, true)?;
         // What the clock of its primary lets live stays, and is not asked for twice.
         let mut asked = BTreeSet::new();
@@ -138,7 +138,7 @@ impl Fetcher {
             held = self.lookup.read_latest(keys, deadline, true)?;
         }
         if held.iter().any(Option::is_none) {
-            self.refusals.wait_for_missing(deadline)?;
+            self.guard.wait_for_missing(deadline)?;
         }
         Ok(held
             .into_iter()

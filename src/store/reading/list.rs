@@ -25,8 +25,8 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::Placement;
-use crate::store::splits::refusals::Refusals;
 use crate::store::types::{Client, Refusal, call_deadline};
 use crate::sys::{Instant, Mutex};
 
@@ -106,18 +106,18 @@ pub(crate) fn list(
 pub(crate) struct Lister {
     view: Arc<View>,
     peers: Arc<Peers>,
-    refusals: Arc<Refusals>,
+    guard: Arc<PartitionGuard>,
     /// Held while a page is read from all members, so that this is done for one caller at a time. Guards
     /// nothing else, and no other request takes it.
     listing: Mutex<()>,
 }
 
 impl Lister {
-    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, refusals: &Arc<Refusals>) -> Lister {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, guard: &Arc<PartitionGuard>) -> Lister {
         Lister {
             view: view.clone(),
             peers: peers.clone(),
-            refusals: refusals.clone(),
+            guard: guard.clone(),
             listing: Mutex::default(),
         }
     }
@@ -128,7 +128,7 @@ impl Lister {
     /// # Errors
     /// The limit is not positive; another listing takes long; a member does not answer in time.
     pub fn list_keys(&self, prefix: &[u8], cursor: &[u8], limit: i32) -> Result<KeyPage, Refusal> {
-        self.refusals.admit_call()?;
+        self.guard.admit_call()?;
         let max_keys = usize::try_from(limit).unwrap_or(0).min(MAX_PAGE_KEYS);
         if max_keys == 0 {
             return Err(format!("a page of {limit} keys; at least 1 must fit it"));

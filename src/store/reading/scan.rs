@@ -6,9 +6,9 @@ use crate::diststore::{KeyRange, ListedKey, ScannedKeys};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;
+use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::Key;
 use crate::store::rebalance::Routing;
-use crate::store::splits::refusals::Refusals;
 use crate::store::storage::Storage;
 use crate::store::table::{Cursor, PAGE, Row, STRIPES};
 use crate::store::wire::refused;
@@ -23,7 +23,7 @@ pub(crate) struct Scanner {
     view: Arc<View>,
     storage: Arc<Storage>,
     throttle: Arc<Throttle>,
-    refusals: Arc<Refusals>,
+    guard: Arc<PartitionGuard>,
     lookup: Arc<Lookup>,
     expiry: Arc<Expiry>,
 }
@@ -33,7 +33,7 @@ impl Scanner {
         view: &Arc<View>,
         storage: &Arc<Storage>,
         throttle: &Arc<Throttle>,
-        refusals: &Arc<Refusals>,
+        guard: &Arc<PartitionGuard>,
         lookup: &Arc<Lookup>,
         expiry: &Arc<Expiry>,
     ) -> Scanner {
@@ -41,7 +41,7 @@ impl Scanner {
             view: view.clone(),
             storage: storage.clone(),
             throttle: throttle.clone(),
-            refusals: refusals.clone(),
+            guard: guard.clone(),
             lookup: lookup.clone(),
             expiry: expiry.clone(),
         }
@@ -115,7 +115,7 @@ impl Scanner {
         if !is_settled || !is_same || !self.view.is_current(&routing) {
             return Err(refused("this node is not settled in that placement"));
         }
-        self.refusals.check_missing()?;
+        self.guard.check_missing()?;
         Ok(routing)
     }
 }

@@ -21,7 +21,7 @@
 
 use std::sync::Arc;
 
-use super::saved::{LostKeys, Reload, Restored, Saved, Storage, Used};
+use super::saved::{DiskState, LostKeys, Reload, Restored, Saved, Used};
 use super::state::Rebalance;
 use crate::store::placement::{NodeId, Placement};
 
@@ -33,7 +33,7 @@ impl Rebalance {
     /// The node has a directory, with this in it.
     pub fn use_storage(&mut self, saved: Saved, used: Used) {
         self.switch_number = self.switch_number.max(saved.switch_number);
-        self.storage = Some(Storage {
+        self.storage = Some(DiskState {
             saved,
             used,
             must_reload: None,

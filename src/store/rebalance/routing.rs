@@ -10,7 +10,7 @@ use std::sync::atomic::fence;
 
 use super::Phase;
 use super::sequence::WriteSequence;
-use super::ticket::{WriteEpoch, WriteTicket};
+use super::ticket::{WriteCounter, WriteTicket};
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
 
@@ -64,7 +64,7 @@ pub struct Routing {
     /// Members that are missing to restore the network from its disks.
     pub(super) missing: Vec<NodeId>,
     /// Writes that start now belong to this epoch. Each placement starts another one.
-    pub(super) epoch: Arc<WriteEpoch>,
+    pub(super) write_counter: Arc<WriteCounter>,
     /// Numbers the writes that this process coordinates.
     pub(super) sequence: Arc<WriteSequence>,
 }
@@ -91,7 +91,7 @@ impl Routing {
             drained: BTreeSet::new(),
             has_unknown_writer: false,
             missing: Vec::new(),
-            epoch: Arc::default(),
+            write_counter: Arc::default(),
         }
     }
 
@@ -291,10 +291,10 @@ impl Routing {
     }
 
     fn begin(&self) -> WriteTicket {
-        self.epoch.0.fetch_add(1, SeqCst);
+        self.write_counter.0.fetch_add(1, SeqCst);
         fence(SeqCst);
         WriteTicket {
-            epoch: self.epoch.clone(),
+            write_counter: self.write_counter.clone(),
             sequence: self.sequence.clone(),
             placements: self.placements.clone(),
             acked_by: Vec::new(),
@@ -327,7 +327,7 @@ impl Routing {
     }
 
     /// Is it this node that counts the loss of a value that was written for the key of that point
-    /// (see [`losses`](crate::store::splits::losses))?
+    /// (see [`losses`](crate::store::partitions::losses))?
     pub fn counts_loss(&self, point: u32, writer: u16) -> bool {
         let key = Key { point, bytes: &[] };
         let owners = self.current().owners(key, self.replicas.unwrap_or(0));
@@ -360,7 +360,7 @@ impl Routing {
 
     /// Did that write start in an earlier epoch? Then the rebalance may wait for its end.
     pub fn is_later_than(&self, write: &WriteTicket) -> bool {
-        !Arc::ptr_eq(&write.epoch, &self.epoch)
+        !Arc::ptr_eq(&write.write_counter, &self.write_counter)
     }
 
     /// Is that write still this process's to finish? If not, those that have copies finish it.

@@ -83,7 +83,7 @@ impl LostKeys {
 
 /// The part of the rebalance of a node with a directory.
 #[derive(Debug)]
-pub(super) struct Storage {
+pub(super) struct DiskState {
     /// What is on disk.
     pub(super) saved: Saved,
     pub(super) used: Used,

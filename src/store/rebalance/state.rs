@@ -5,9 +5,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::routing::Routing;
-use super::saved::{Restored, Storage};
+use super::saved::{DiskState, Restored};
 use super::status::{Phase, RebalanceStatus};
-use super::ticket::WriteEpoch;
+use super::ticket::WriteCounter;
 use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::table::Cursor;
@@ -75,7 +75,7 @@ pub struct Rebalance {
     /// More than half of the members confirm this node. Always true where splits do not stop it.
     pub(super) has_quorum: bool,
     /// Older epochs with writes in progress.
-    pub(super) draining: Vec<Arc<WriteEpoch>>,
+    pub(super) draining: Vec<Arc<WriteCounter>>,
     /// The current attempt to copy.
     pub(super) attempt_id: AttemptId,
     /// Where copying from each source continues. None when it is done.
@@ -83,7 +83,7 @@ pub struct Rebalance {
     /// The number of the read placement: larger for a later one.
     pub(super) switch_number: u64,
     /// What this node has on disk. None without a directory.
-    pub(super) storage: Option<Storage>,
+    pub(super) storage: Option<DiskState>,
     /// From what the network was restored, if it was.
     pub(super) restored: Option<Restored>,
 }
@@ -177,7 +177,8 @@ impl Rebalance {
 
     /// Starts over with the current placement.
     pub(super) fn restart(&mut self) {
-        self.draining.push(std::mem::take(&mut self.routing.epoch));
+        self.draining
+            .push(std::mem::take(&mut self.routing.write_counter));
         self.is_published = false;
         self.changes += 1;
         self.routing.phase = Phase::Installed;

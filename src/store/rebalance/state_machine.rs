@@ -229,7 +229,8 @@ impl Rebalance {
     }
 
     fn is_drained(&mut self) -> bool {
-        self.draining.retain(|epoch| epoch.has_writes());
+        self.draining
+            .retain(|write_counter| write_counter.has_writes());
         self.is_published && self.draining.is_empty()
     }
 

@@ -13,9 +13,9 @@ use crate::store::placement::{NodeId, Placement};
 
 /// Counts the writes in progress that started with one placement.
 #[derive(Debug, Default)]
-pub(super) struct WriteEpoch(pub AtomicUsize);
+pub(super) struct WriteCounter(pub AtomicUsize);
 
-impl WriteEpoch {
+impl WriteCounter {
     /// Are there writes in progress?
     pub fn has_writes(&self) -> bool {
         // After the snapshot of a later epoch was published: see the module.
@@ -27,7 +27,7 @@ impl WriteEpoch {
 /// A write in progress at its primary. It is counted until it is dropped.
 #[derive(Debug)]
 pub struct WriteTicket {
-    pub(super) epoch: Arc<WriteEpoch>,
+    pub(super) write_counter: Arc<WriteCounter>,
     pub(super) sequence: Arc<WriteSequence>,
     /// The placements when it started.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
@@ -54,6 +54,6 @@ impl WriteTicket {
 
 impl Drop for WriteTicket {
     fn drop(&mut self) {
-        self.epoch.0.fetch_sub(1, SeqCst);
+        self.write_counter.0.fetch_sub(1, SeqCst);
     }
 }

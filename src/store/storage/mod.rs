@@ -4,14 +4,14 @@
 //! with the larger version, in whatever order they come.
 
 pub(super) mod key_locks;
-pub mod unfinished_copies;
+pub mod pending_writes;
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use arc_swap::ArcSwapOption;
 
 use self::key_locks::KeyLocks;
-use self::unfinished_copies::UnfinishedCopies;
+use self::pending_writes::PendingWrites;
 use crate::error::Error;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
@@ -30,7 +30,7 @@ pub(crate) struct Storage {
     /// The keys that this node is writing as their primary.
     pub locks: KeyLocks,
     /// The copies in the table that may not be read yet.
-    pub unfinished: UnfinishedCopies,
+    pub unfinished: PendingWrites,
     /// What was on disk when this process started. None when that is not needed any more.
     pub recovered: ArcSwapOption<Table>,
     pub limits: StoreLimits,

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::store::cluster::view::View;
-use crate::store::copies::coordinator::Coordinator;
-use crate::store::copies::execution::Execution;
-use crate::store::copies::key_writes::KeyWrites;
+use crate::store::dedup::deduplicator::Deduplicator;
+use crate::store::dedup::result_cache::WriteStatus;
 use crate::store::legacy::LegacyNodes;
 use crate::store::lookup::Lookup;
-use crate::store::once::duplicates::Outcomes;
-use crate::store::once::recent_writes::Recall;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::WriteTicket;
+use crate::store::replication::coordinator::Coordinator;
+use crate::store::replication::execution::Execution;
+use crate::store::replication::key_writes::KeyWrites;
 use crate::store::request::{Condition, PendingWrite, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::storage::key_locks::KeyGuard;
@@ -31,7 +31,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes that are executed together.
-struct Batch<'a> {
+struct WriteBatch<'a> {
     requests: &'a [WriteRequest],
     /// In the same order.
     replies: Vec<WriteReply>,
@@ -58,7 +58,7 @@ pub(crate) struct Primary {
     storage: Arc<Storage>,
     legacy: Arc<LegacyNodes>,
     lookup: Arc<Lookup>,
-    outcomes: Arc<Outcomes>,
+    dedup: Arc<Deduplicator>,
     coordinator: Arc<Coordinator>,
 }
 
@@ -68,7 +68,7 @@ impl Primary {
         storage: &Arc<Storage>,
         legacy: &Arc<LegacyNodes>,
         lookup: &Arc<Lookup>,
-        outcomes: &Arc<Outcomes>,
+        dedup: &Arc<Deduplicator>,
         coordinator: &Arc<Coordinator>,
     ) -> Arc<Primary> {
         Arc::new(Primary {
@@ -76,7 +76,7 @@ impl Primary {
             storage: storage.clone(),
             legacy: legacy.clone(),
             lookup: lookup.clone(),
-            outcomes: outcomes.clone(),
+            dedup: dedup.clone(),
             coordinator: coordinator.clone(),
         })
     }
@@ -89,7 +89,7 @@ impl Primary {
     /// primary since.
     pub fn write_as_primary(&self, primary: &NodeId, requests: &[WriteRequest]) -> Vec<WriteReply> {
         let locked = self.lock_keys(requests);
-        let mut batch = Batch {
+        let mut batch = WriteBatch {
             requests,
             replies: vec![WriteReply::Unfinished; requests.len()],
             // Versions have the time at which this node was known to be the primary: a node that is
@@ -109,7 +109,7 @@ impl Primary {
     fn lock_keys<'a>(&self, requests: &'a [WriteRequest]) -> Vec<LockedKey<'a>> {
         let mut by_key: BTreeMap<Key<'_>, Vec<usize>> = BTreeMap::new();
         for (index, request) in requests.iter().enumerate() {
-            if self.outcomes.recall(request) != Recall::Running {
+            if self.dedup.recall(request) != WriteStatus::Running {
                 let key = Key::new(&request.key);
                 by_key.entry(key).or_default().push(index);
             }
@@ -127,19 +127,19 @@ impl Primary {
     fn without_known<'a>(
         &self,
         mut locked: Vec<LockedKey<'a>>,
-        batch: &mut Batch<'_>,
+        batch: &mut WriteBatch<'_>,
     ) -> Vec<LockedKey<'a>> {
         let requests = batch.requests;
         let writes = locked.iter().flat_map(|locked| {
             let indexes = locked.indexes.iter();
             indexes.map(|index| (locked.key, &requests[*index]))
         });
-        let elsewhere = self.outcomes.ask_peers(writes);
+        let elsewhere = self.dedup.ask_peers(writes);
         for locked in &mut locked {
             let key = locked.key;
             locked.indexes.retain(|index| {
                 let request = &requests[*index];
-                let known = self.outcomes.known_reply(key, request, &elsewhere);
+                let known = self.dedup.known_reply(key, request, &elsewhere);
                 known.map(|reply| batch.replies[*index] = reply).is_none()
             });
         }
@@ -153,7 +153,7 @@ impl Primary {
         &self,
         primary: &NodeId,
         locked: Vec<LockedKey<'a>>,
-        batch: &mut Batch<'_>,
+        batch: &mut WriteBatch<'_>,
     ) -> Vec<Begun<'a>> {
         let tickets: Vec<_> = self.view.take_tickets(|routing| {
             let may_write = routing.me() == primary && self.view.is_current(routing);
@@ -183,7 +183,7 @@ impl Primary {
     }
 
     /// Reads the latest entries, and assigns versions to what there is to write.
-    fn prepare(&self, begun: Vec<Begun<'_>>, batch: &mut Batch<'_>) -> Vec<Execution> {
+    fn prepare(&self, begun: Vec<Begun<'_>>, batch: &mut WriteBatch<'_>) -> Vec<Execution> {
         let (begun, mut latest) = self.read_before(begun);
         let keys: Vec<Key<'_>> = begun.iter().map(|(locked, _)| locked.key).collect();
         let mut indexes = begun.iter().flat_map(|(locked, _)| &locked.indexes);
@@ -234,12 +234,12 @@ impl Primary {
         &self,
         (mut locked, ticket): Begun<'_>,
         mut before: Option<Entry>,
-        batch: &mut Batch<'_>,
+        batch: &mut WriteBatch<'_>,
     ) -> Option<Execution> {
         let requests = batch.requests;
         let unmet = self.choose(&mut locked, before.as_ref(), batch);
         let (point, now) = (locked.key.point, self.view.clock_ms());
-        let begin = |index: &usize| self.outcomes.recent.begin(requests[*index].id, point, now);
+        let begin = |index: &usize| self.dedup.recent.begin(requests[*index].id, point, now);
         if let (Some((index, outcome)), Some(entry)) = (unmet, &before) {
             let id = requests[index].id;
             let writes = KeyWrites::unmet(locked.key, ticket, entry.clone(), id, outcome);
@@ -298,7 +298,7 @@ impl Primary {
         locked: &LockedKey<'_>,
         ticket: WriteTicket,
         mut before: Option<Entry>,
-        batch: &Batch<'_>,
+        batch: &WriteBatch<'_>,
     ) -> KeyWrites {
         if let Some(expired) = before.as_mut().filter(|entry| entry.has_expired(batch.now)) {
             expired.value = None;
@@ -345,7 +345,7 @@ impl Primary {
     /// Refuses a write for good: an earlier attempt that arrives here late is known then.
     fn refuse(&self, key: Key<'_>, request: &WriteRequest, why: &str) -> WriteReply {
         let undone = WriteOutcome::UNDONE;
-        self.outcomes
+        self.dedup
             .recent
             .record(request.id, key.point, undone, self.view.clock_ms());
         WriteReply::Refused(why.into())
@@ -358,7 +358,7 @@ impl Primary {
         &self,
         locked: &mut LockedKey<'_>,
         before: Option<&Entry>,
-        batch: &mut Batch<'_>,
+        batch: &mut WriteBatch<'_>,
     ) -> Option<(usize, WriteOutcome)> {
         let (point, now) = (locked.key.point, self.view.clock_ms());
         for index in std::mem::take(&mut locked.indexes) {
@@ -387,8 +387,8 @@ impl Primary {
                 Some(unmet) if request.is_retry && condition == Condition::Version(0) => {
                     return Some((index, unmet));
                 }
-                Some(unmet) if self.outcomes.recent.begin(request.id, point, now) => {
-                    self.outcomes.recent.record(request.id, point, unmet, now);
+                Some(unmet) if self.dedup.recent.begin(request.id, point, now) => {
+                    self.dedup.recent.record(request.id, point, unmet, now);
                     batch.replies[index] = WriteReply::Done(unmet);
                 }
                 Some(_) => (),

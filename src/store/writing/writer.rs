@@ -16,9 +16,9 @@ use crate::location::Location;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::limits::{MAX_VALUE, StoreLimits};
+use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
 use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
-use crate::store::splits::refusals::Refusals;
 use crate::store::types::{CALL_TIMEOUT, Mutation, NOT_IN_TIME, Refusal};
 use crate::store::versions::Value;
 use crate::sys::{Instant, Mutex, mpsc, thread};
@@ -32,7 +32,7 @@ type OpenWrite = (WriteRequest, Box<dyn FnOnce(Written) + Send>);
 /// Accepts the writes of this node's clients. Shared by threads.
 pub(crate) struct Writer {
     view: Arc<View>,
-    refusals: Arc<Refusals>,
+    guard: Arc<PartitionGuard>,
     limits: StoreLimits,
     forwarder: WriteForwarder,
     /// The writes that need another attempt. None while there is no retrier. Held briefly.
@@ -45,7 +45,7 @@ impl Writer {
     pub fn new(
         view: &Arc<View>,
         peers: &Peers,
-        refusals: &Arc<Refusals>,
+        guard: &Arc<PartitionGuard>,
         primary: &Arc<Primary>,
         limits: StoreLimits,
     ) -> Arc<Writer> {
@@ -66,7 +66,7 @@ impl Writer {
         };
         Arc::new(Writer {
             view: view.clone(),
-            refusals: refusals.clone(),
+            guard: guard.clone(),
             limits,
             forwarder: WriteForwarder::new(peers.primaries.clone(), on_failed, execute),
             waiting: Mutex::default(),
@@ -139,7 +139,7 @@ impl Writer {
         &self,
         requests: impl IntoIterator<Item = &'a WriteRequest>,
     ) -> Result<(), Refusal> {
-        self.refusals.admit_call()?;
+        self.guard.admit_call()?;
         let mut total = 0;
         for request in requests {
             let value = request.value.as_ref().map_or(0, |value| value.len());

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use thrifty_p2p::store::consensus::{Configuration, Fate, Fates, Seat, Synod, Voter};
+use thrifty_p2p::store::consensus::{
+    Configuration, ExitStatus, ExitStatuses, PaxosState, Voter, VotingMember,
+};
 use thrifty_p2p::store::placement::NodeId;
 
 use super::world::location;
 
 /// Each member proposes its own number.
-type Vote = Synod<Voter>;
+type Vote = PaxosState<Voter>;
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct State {
@@ -40,8 +42,8 @@ impl Search {
         };
         let seats = self.configuration.seats.iter().zip(&state.members);
         let lost = seats.filter(|(_, it)| it.is_none() || self.flaw == Some(Flaw::FalseProof));
-        let fates: Fates = lost
-            .map(|(seat, _)| (seat.node.clone(), Fate::Lost))
+        let fates: ExitStatuses = lost
+            .map(|(seat, _)| (seat.node.clone(), ExitStatus::Lost))
             .collect();
         let is_quorum = |voters: &[Voter]| self.configuration.is_quorum(me, voters, &fates);
         let sent: Vec<(Voter, &Vote)> = state.sent.iter().map(|(from, it)| (*from, it)).collect();
@@ -92,7 +94,7 @@ impl Search {
 
 /// The most values that are chosen in any order, up to two.
 fn most_chosen(members: usize, ballots: usize, flaw: Option<Flaw>) -> usize {
-    let seat = |at| Seat {
+    let seat = |at| VotingMember {
         voter: at as Voter,
         node: NodeId::new(location(at), 1),
         is_durable: false,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::Rng;
 use thrifty_p2p::store::consensus::{
-    Configuration, Core, Promises, Report, Sight, Stamp, Standing,
+    Configuration, ConfigurationId, Core, LeaseStatus, LocalView, Promises, Report,
 };
 use thrifty_p2p::store::placement::NodeId;
 
@@ -21,7 +21,7 @@ pub fn location(at: usize) -> Location {
 
 pub struct Process {
     pub core: Core,
-    pub sight: Sight,
+    pub sight: LocalView,
     /// It takes no step until then.
     pub paused_until: u64,
     /// Its own calls pass, and no others.
@@ -52,7 +52,7 @@ pub struct World {
     locations: Vec<Location>,
     /// By the time of their arrival.
     calls: BTreeMap<(u64, u64), Box<Call>>,
-    chosen: BTreeMap<Stamp, Configuration>,
+    chosen: BTreeMap<ConfigurationId, Configuration>,
     dropped: BTreeSet<NodeId>,
 }
 
@@ -102,10 +102,10 @@ impl World {
         let node = NodeId::new(location(at), generation);
         Process {
             core: Core::new(self.now * rate / 100, node, self.is_durable, promises),
-            sight: Sight {
+            sight: LocalView {
                 generation,
                 ring: self.locations.iter().cloned().collect(),
-                ..Sight::default()
+                ..LocalView::default()
             },
             paused_until: 0,
             refuses_calls: false,
@@ -134,7 +134,7 @@ impl World {
         self.now * self.processes[at].rate / 100
     }
 
-    pub fn standing(&self, at: usize) -> Option<Standing> {
+    pub fn standing(&self, at: usize) -> Option<LeaseStatus> {
         self.processes[at].core.standing(self.clock(at))
     }
 

@@ -247,7 +247,7 @@ fn an_empty_put_that_must_wait_replaces_no_value_in_the_last_handover() {
     simulate(1, || {
         let (scene, [_, ours]) = Scene::before_join("");
         let original = join_original(&scene);
-        let handover = kernel::Trap::set(ours, "main", "doubts::Doubts");
+        let handover = kernel::Trap::set(ours, "main", "lag_tracker::LagTracker");
         scene.interrupt(ours);
         handover.catch();
         for value in ["value", ""] {
@@ -331,7 +331,8 @@ fn two_of_ours_that_are_left_among_many_originals_stay_settled_and_serve() {
 fn an_empty_put_replaces_no_value_before_the_store_has_heard_of_the_first_original() {
     simulate(1, || {
         let (scene, [_, ours]) = Scene::before_join("");
-        let threads = ["events", "legacy"].map(|it| kernel::Trap::set(ours, it, "doubts::Doubts"));
+        let threads =
+            ["events", "legacy"].map(|it| kernel::Trap::set(ours, it, "lag_tracker::LagTracker"));
         join_original(&scene);
         call(ours, |node| node.put(scene.key.clone().into(), Vec::new())).unwrap();
         sleep(ms(500));

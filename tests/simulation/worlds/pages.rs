@@ -31,7 +31,7 @@ fn a_listing_shows_no_write_that_only_one_owner_has() {
         };
         next_call("replicate");
         sleep(ms(100));
-        let replays = Trap::set(next, "stalled writes", "Copies");
+        let replays = Trap::set(next, "stalled writes", "PendingFromPrimary");
         scene.kill(dies);
         scene.settle();
         assert!(scene.judge.list(&client(next)).is_err());

@@ -1,10 +1,10 @@
 //! An epoch at one node, from learning its configuration to choosing the next.
 
 use super::Core;
-use crate::store::consensus::configuration::{Configuration, Seat, Voter};
+use crate::store::consensus::configuration::{Configuration, Voter, VotingMember};
 use crate::store::consensus::leases::Leases;
+use crate::store::consensus::paxos::PaxosState;
 use crate::store::consensus::plan::Plan;
-use crate::store::consensus::synod::Synod;
 
 /// How long a member waits for each one before it to propose, and for each round so far to end.
 const TURN_MS: u64 = 200;
@@ -46,13 +46,13 @@ impl Core {
             me.generation = self.sight.generation;
         }
         self.configuration = next;
-        self.synod = Synod::default();
+        self.synod = PaxosState::default();
         self.leases = Leases::new(now);
         self.served.clear();
         self.due = None;
     }
 
-    pub(super) fn grant(&mut self, now: u64, to: &Seat) -> bool {
+    pub(super) fn grant(&mut self, now: u64, to: &VotingMember) -> bool {
         let grants = self.synod.accepted.is_none()
             && self.configuration.seat(self.me.voter).is_some()
             && self

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use super::Core;
 use crate::location::Location;
-use crate::store::consensus::configuration::{Configuration, Fate, Fates, Seat, Voter};
-use crate::store::consensus::peers::CONTACT_MS;
+use crate::store::consensus::configuration::{
+    Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
+};
+use crate::store::consensus::peer_reports::CONTACT_MS;
 use crate::store::consensus::report::Report;
-use crate::store::consensus::state::Sight;
+use crate::store::consensus::state::LocalView;
 use crate::store::placement::NodeId;
 
 /// How long calls wait at a member that has lost its quorum, before they are refused at once. It refuses
@@ -16,7 +18,7 @@ const PATIENCE_MS: u64 = 500;
 
 impl Core {
     /// Takes what gossip and the store know, and does what is due. To be called many times a second.
-    pub fn tick(&mut self, now: u64, sight: Sight, random: u64) {
+    pub fn tick(&mut self, now: u64, sight: LocalView, random: u64) {
         self.me.is_leaving |= sight.is_leaving;
         if self.configuration.is_dormant() {
             self.me.node.generation = sight.generation;
@@ -96,11 +98,11 @@ impl Core {
             .configuration
             .known()
             .filter(|it| it.node.location == *location);
-        let gone: Vec<&Seat> = there
+        let gone: Vec<&VotingMember> = there
             .filter(|seat| !self.reaches(now, seat, CONTACT_MS))
             .collect();
         gone.iter()
-            .for_each(|seat| raise(&mut self.fates, seat, Fate::Declared));
+            .for_each(|seat| raise(&mut self.fates, seat, ExitStatus::Declared));
         !gone.is_empty()
     }
 
@@ -164,7 +166,7 @@ impl Core {
     }
 
     /// This process has started after those of the configuration, or is one of them.
-    fn note_successor(&mut self, process: &Seat) {
+    fn note_successor(&mut self, process: &VotingMember) {
         for seat in self.configuration.known() {
             if seat.voter != process.voter && seat.node.location == process.node.location {
                 raise(&mut self.fates, seat, seat.fate_at_exit());
@@ -174,7 +176,7 @@ impl Core {
 }
 
 /// Records a fate, unless a graver one is known.
-fn raise(fates: &mut Fates, seat: &Seat, fate: Fate) {
+fn raise(fates: &mut ExitStatuses, seat: &VotingMember, fate: ExitStatus) {
     let known = fates.entry(seat.node.clone()).or_insert(fate);
     *known = fate.max(*known);
 }

@@ -1,4 +1,4 @@
-//! `Doubts`: which writes a legacy node may not have.
+//! `LagTracker`: which writes a legacy node may not have.
 //!
 //! For each legacy node this is one time: writes of our nodes since then may be missing there.
 //! There is none when all is in place. A node that returns is in doubt about all that was
@@ -36,7 +36,7 @@ const REPEAT_INTERVAL: i64 = 500;
 
 /// What this node knows of each legacy node. All times are milliseconds since 1970.
 #[derive(Debug, Default)]
-pub struct Doubts {
+pub struct LagTracker {
     peers: BTreeMap<Location, Peer>,
     ring: Arc<HashRing<Location>>,
     /// Nodes that were added to the ring or removed lately, and when that was noticed.
@@ -67,18 +67,18 @@ struct Peer {
 
 /// A legacy node that is to be put what it may not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Doubt {
+pub struct Lag {
     /// The legacy node.
     pub peer: Location,
     /// Writes since then may be missing there.
     pub since: i64,
     /// It was put all that it might lack since the last reason for doubt.
     pub is_repeat: bool,
-    /// To be passed to [`Doubts::resolve`].
+    /// To be passed to [`LagTracker::resolve`].
     pub reasons: u64,
 }
 
-impl Doubts {
+impl LagTracker {
     /// Takes over the records of all legacy nodes, and the ring, to which `me` was the last to be
     /// added at first.
     pub fn update(
@@ -216,11 +216,11 @@ impl Doubts {
     }
 
     /// The legacy nodes that can be put what they may not have.
-    pub fn open(&self, now: i64) -> Vec<Doubt> {
+    pub fn open(&self, now: i64) -> Vec<Lag> {
         let callable = self.peers.iter().filter(|(at, _)| self.may_call(at, now));
         let callable = callable.filter(|(_, peer)| peer.repeat_at <= now);
         let doubt = |(at, peer): (&Location, &Peer)| {
-            Some(Doubt {
+            Some(Lag {
                 peer: at.clone(),
                 since: peer.unsure_since?,
                 is_repeat: peer.is_repeat,
@@ -238,7 +238,7 @@ impl Doubts {
     }
 
     /// The legacy node has all that it may have lacked, unless there are new reasons for doubt.
-    pub fn resolve(&mut self, doubt: &Doubt, now: i64) {
+    pub fn resolve(&mut self, doubt: &Lag, now: i64) {
         let Some(peer) = self.peers.get_mut(&doubt.peer) else {
             return;
         };
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn what_was_written_while_a_legacy_node_hung_is_in_doubt_until_it_was_put() {
-        let (mut doubts, ring, me) = (Doubts::default(), ring(&[1, 2]), location(2));
+        let (mut doubts, ring, me) = (LagTracker::default(), ring(&[1, 2]), location(2));
         doubts.update(&me, &[legacy(Status::Alive, NOW)], &ring, NOW);
         let first = doubts.open(NOW).pop().unwrap();
         doubts.resolve(&first, NOW);
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn a_failed_call_pauses_calls_for_a_moment() {
-        let mut doubts = Doubts::default();
+        let mut doubts = LagTracker::default();
         let members = [legacy(Status::Alive, NOW)];
         doubts.update(&location(2), &members, &ring(&[1, 2]), NOW);
         doubts.on_failure(&location(1), NOW);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     /// Which puts are late when node 2 has joined node 1, which is a legacy node.
-    fn check_late(doubts: &Doubts) {
+    fn check_late(doubts: &LagTracker) {
         let ring = ring(&[1, 2]);
         let names: Vec<String> = (0..50).map(|number| format!("key{number}")).collect();
         let keys: Vec<Key<'_>> = names.iter().map(|name| Key::new(name.as_bytes())).collect();
@@ -387,11 +387,11 @@ mod tests {
     #[test]
     fn a_put_is_late_if_its_key_has_moved_from_a_legacy_node_and_was_written_since() {
         let members = [legacy(Status::Alive, NOW)];
-        let mut other = Doubts::default();
+        let mut other = LagTracker::default();
         other.update(&location(1), &members, &ring(&[1]), NOW - 60_000);
         other.update(&location(1), &members, &ring(&[1, 2]), NOW);
         check_late(&other);
-        let mut joiner = Doubts::default();
+        let mut joiner = LagTracker::default();
         joiner.update(&location(2), &members, &ring(&[1, 2]), NOW);
         check_late(&joiner);
     }

@@ -9,11 +9,11 @@
 
 use std::ops::Range;
 
-use super::duplicates::Outcomes;
-use super::recent_writes::Recall;
+use super::deduplicator::Deduplicator;
+use super::result_cache::WriteStatus;
 use crate::store::placement::Key;
 use crate::store::request::{WriteId, WriteOutcome};
-use crate::store::storage::unfinished_copies::UnfinishedCopy;
+use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::{undo_of, writer_of, written_at};
 
@@ -42,9 +42,9 @@ fn is_skipped(version: i64, between: &Range<i64>) -> bool {
     between.contains(&version) && writer_of(version) != writer_of(between.end)
 }
 
-impl Outcomes {
+impl Deduplicator {
     /// What a version skips that takes the place of the one `held`. If this node was down since it got that, it
-    /// may have missed others, as in [`on_missed`](Outcomes::on_missed).
+    /// may have missed others, as in [`on_missed`](Deduplicator::on_missed).
     pub fn skipped(
         &self,
         key: Key<'_>,
@@ -89,7 +89,7 @@ impl Outcomes {
         self.forget_unfinished(|copy| copy.key == key.bytes);
     }
 
-    fn forget_unfinished(&self, is_meant: impl Fn(&UnfinishedCopy) -> bool) {
+    fn forget_unfinished(&self, is_meant: impl Fn(&PendingEntry) -> bool) {
         for copy in self.storage.unfinished.all().filter(is_meant) {
             if let Some(id) = copy.id.filter(|_| is_written(copy.outcome)) {
                 self.recent.forget(id, copy.outcome);
@@ -100,7 +100,7 @@ impl Outcomes {
     /// Has this node forgotten the outcome that came with a copy?
     pub fn was_skipped(&self, id: WriteId, outcome: WriteOutcome) -> bool {
         let started = self.view.clock_ms().saturating_sub(ATTEMPT_LIFETIME_MS);
-        let kept = [Recall::Known(outcome), Recall::Forgotten];
+        let kept = [WriteStatus::Known(outcome), WriteStatus::Forgotten];
         is_written(outcome) && !kept.contains(&self.recent.recall(id, started))
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use log::debug;
 
-use super::recent_writes::{Recall, RecentWrites};
+use super::result_cache::{ResultCache, WriteStatus};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
 use crate::store::cluster::peers::Peers;
@@ -34,15 +34,15 @@ const ASKING_MS: u64 = 100;
 const PARALLEL: usize = 8;
 
 /// What became of recent writes, here or at other nodes. Shared by threads.
-pub(crate) struct Outcomes {
+pub(crate) struct Deduplicator {
     pub(super) view: Arc<View>,
     pub(super) peers: Arc<Peers>,
     pub(super) storage: Arc<Storage>,
     pub(super) lookup: Arc<Lookup>,
-    pub recent: RecentWrites,
+    pub recent: ResultCache,
     /// The writes that were on disk at the start, here or at other nodes, until it is known whether they
     /// have taken effect.
-    pub recovered_writes: RecentWrites,
+    pub recovered_writes: ResultCache,
     /// The network has started again from its disks, and nobody may know writes that began before this
     /// time of the store's clock. -1 if it has not.
     pub(super) restored_at: AtomicI64,
@@ -52,20 +52,20 @@ pub(crate) struct Outcomes {
     pub(super) older: Mutex<BTreeSet<NodeId>>,
 }
 
-impl Outcomes {
+impl Deduplicator {
     pub fn new(
         view: &Arc<View>,
         peers: &Arc<Peers>,
         storage: &Arc<Storage>,
         lookup: &Arc<Lookup>,
-    ) -> Arc<Outcomes> {
-        Arc::new(Outcomes {
+    ) -> Arc<Deduplicator> {
+        Arc::new(Deduplicator {
             view: view.clone(),
             peers: peers.clone(),
             storage: storage.clone(),
             lookup: lookup.clone(),
-            recent: RecentWrites::default(),
-            recovered_writes: RecentWrites::default(),
+            recent: ResultCache::default(),
+            recovered_writes: ResultCache::default(),
             restored_at: AtomicI64::new(-1),
             asks_all_until: AtomicU64::default(),
             older: Mutex::default(),
@@ -99,23 +99,23 @@ impl Outcomes {
         }
         let is_disputed = || elsewhere.get(&request.id).is_some_and(|it| rank(it) > 0);
         match self.recall(request) {
-            Recall::Known(outcome) if !outcome.is_undone && is_disputed() => {
+            WriteStatus::Known(outcome) if !outcome.is_undone && is_disputed() => {
                 Some(WriteReply::Unfinished)
             }
-            Recall::Known(outcome) => {
+            WriteStatus::Known(outcome) => {
                 // Until its coordinator has finished it, the write may still get a larger version.
                 let is_finished = self.lookup.wait_for_write(key, outcome.version);
                 Some(
-                    match is_finished && self.recall(request) == Recall::Known(outcome) {
+                    match is_finished && self.recall(request) == WriteStatus::Known(outcome) {
                         true => reply_of(outcome),
                         false => WriteReply::Unfinished,
                     },
                 )
             }
-            Recall::Running | Recall::AskedFor => Some(WriteReply::Unfinished),
-            Recall::Forgotten => Some(WriteReply::Unfinished),
+            WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Unfinished),
+            WriteStatus::Forgotten => Some(WriteReply::Unfinished),
             // All processes that knew it may have ended.
-            Recall::Unknown => match elsewhere.get(&request.id) {
+            WriteStatus::Unknown => match elsewhere.get(&request.id) {
                 // All owners know what was finished. This was not, so it may have been skipped.
                 Some(WriteReply::Done(outcome))
                     if !outcome.is_unmet && self.knows_writes(key) && self.has_older_peer() =>
@@ -134,7 +134,7 @@ impl Outcomes {
     }
 
     /// What this node knows of a write.
-    pub fn recall(&self, request: &WriteRequest) -> Recall {
+    pub fn recall(&self, request: &WriteRequest) -> WriteStatus {
         self.recent.recall(request.id, self.started_ms(request))
     }
 
@@ -146,14 +146,14 @@ impl Outcomes {
 
     /// May another node know the write and this one not?
     fn is_doubtful(&self, key: Key<'_>, request: &WriteRequest) -> bool {
-        let is_open = || self.recall(request) == Recall::AskedFor;
+        let is_open = || self.recall(request) == WriteStatus::AskedFor;
         request.is_retry || !self.knows_writes(key) || is_open()
     }
 
     /// May what is known of a write come from an owner that has missed its undo? That follows with the key.
     fn may_be_undone(&self, key: Key<'_>, request: &WriteRequest) -> bool {
         let me = writer_of(self.view.routing().me().writer_id().into());
-        !matches!(self.recall(request), Recall::Known(it) if writer_of(it.version) == me)
+        !matches!(self.recall(request), WriteStatus::Known(it) if writer_of(it.version) == me)
             && !self.knows_writes(key)
     }
 
@@ -220,13 +220,17 @@ impl Outcomes {
             let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + CALL_MS);
             let id = id.into();
             match self.recent.recall_for_peer(id, started, now) {
-                Recall::Unknown | Recall::AskedFor => WriteReply::Done(WriteOutcome::default()),
-                known @ Recall::Known(outcome)
+                WriteStatus::Unknown | WriteStatus::AskedFor => {
+                    WriteReply::Done(WriteOutcome::default())
+                }
+                known @ WriteStatus::Known(outcome)
                     if is_finished(outcome.version) && self.recent.recall(id, started) == known =>
                 {
                     reply_of(outcome)
                 }
-                Recall::Known(_) | Recall::Forgotten | Recall::Running => WriteReply::Unfinished,
+                WriteStatus::Known(_) | WriteStatus::Forgotten | WriteStatus::Running => {
+                    WriteReply::Unfinished
+                }
             }
         };
         ids.into_iter().map(recall).collect()

@@ -4,7 +4,7 @@
 //! (`duplicates`), moves with its key ([`transfer`]), and is forgotten if the write was `skipped`.
 //! Calls `cluster`, `storage` and `lookup`.
 
-pub(super) mod duplicates;
-pub mod recent_writes;
+pub(super) mod deduplicator;
+pub mod result_cache;
 pub(super) mod skipped;
 pub mod transfer;

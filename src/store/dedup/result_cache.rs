@@ -1,4 +1,4 @@
-//! `RecentWrites`: what became of recent writes, by their ids, so that none runs twice.
+//! `ResultCache`: what became of recent writes, by their ids, so that none runs twice.
 //!
 //! A write has one id in all attempts to bring it to its primary. The primary and every owner that gets a
 //! copy remember the id. An attempt that arrives after another one had effect is answered with the first
@@ -23,7 +23,7 @@ pub use crate::store::request::{WriteId, WriteIds, WriteOutcome};
 
 /// What became of one write, as it moves with its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecentWrite {
+pub struct CachedResult {
     /// Its id.
     pub id: WriteId,
     /// The point of its key.
@@ -36,16 +36,16 @@ pub struct RecentWrite {
 
 /// Some of the recent writes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RecentPage {
+pub struct ResultPage {
     /// What became of them.
-    pub writes: Vec<RecentWrite>,
+    pub writes: Vec<CachedResult>,
     /// Where the next ones start. None after the last ones.
     pub next: Option<u64>,
 }
 
 /// What is known of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Recall {
+pub enum WriteStatus {
     /// Another node has asked for it and may execute it: this one must ask too before it does.
     AskedFor,
     /// It had this outcome, or has it where its copy is not finished yet.
@@ -80,7 +80,7 @@ const PAGE_SCAN: usize = 16_384;
 /// What became of the writes of the last half minute. Shared by threads. Times are milliseconds
 /// of a clock that never goes back.
 #[derive(Debug, Default)]
-pub struct RecentWrites {
+pub struct ResultCache {
     /// Each is held for one look-up, or for a short scan.
     shards: [Mutex<Shard>; SHARDS],
 }
@@ -99,14 +99,14 @@ struct Shard {
 #[derive(Debug, Clone, Copy)]
 struct Record {
     /// Not unknown or forgotten.
-    recall: Recall,
+    recall: WriteStatus,
     /// The point of the key. 0 for a write that another node has asked for.
     point: u32,
     /// Another node has told the same of a finished write.
     is_confirmed: bool,
 }
 
-impl RecentWrites {
+impl ResultCache {
     /// This node begins to execute a write of a key at that point. False if it does so already, if it has
     /// learned meanwhile what became of an earlier attempt, or if another node has asked for it since
     /// this one found out that nobody knows it: one of the two must let it be.
@@ -114,44 +114,44 @@ impl RecentWrites {
         let mut shard = self.shard(id);
         let may_begin = !shard.known.contains_key(&id);
         if may_begin {
-            shard.record(id, (Recall::Running, point), now_ms, now_ms);
+            shard.record(id, (WriteStatus::Running, point), now_ms, now_ms);
         }
         may_begin
     }
 
     /// Remembers what became of a write of a key at that point, in place of what was known of it.
     pub fn record(&self, id: WriteId, point: u32, outcome: WriteOutcome, now_ms: u64) {
-        let known = (Recall::Known(outcome), point);
+        let known = (WriteStatus::Known(outcome), point);
         self.shard(id).record(id, known, now_ms, now_ms);
     }
 
     /// Takes over what another node knows of a write, unless this one knows more. An owner that was down may
     /// have missed the undo of a write, so the undo counts.
-    pub fn learn(&self, write: &RecentWrite, now_ms: u64) {
+    pub fn learn(&self, write: &CachedResult, now_ms: u64) {
         let mut shard = self.shard(write.id);
         let known = shard.known.get(&write.id).map(|record| record.recall);
         let is_news = match known {
-            Some(Recall::Known(own)) => {
+            Some(WriteStatus::Known(own)) => {
                 write.outcome.is_undone && write.outcome.version > own.version
             }
-            known => matches!(known, None | Some(Recall::AskedFor)),
+            known => matches!(known, None | Some(WriteStatus::AskedFor)),
         };
         if is_news {
             let at = now_ms.saturating_sub(write.age_ms);
-            let learned = (Recall::Known(write.outcome), write.point);
+            let learned = (WriteStatus::Known(write.outcome), write.point);
             shard.record(write.id, learned, at, now_ms);
         }
         if let Some(record) = shard.known.get_mut(&write.id) {
-            record.is_confirmed |= record.recall == Recall::Known(write.outcome);
+            record.is_confirmed |= record.recall == WriteStatus::Known(write.outcome);
         }
     }
 
     /// What became of the writes of keys at the points that are `wanted`, if another attempt of them may
     /// come: those from that place on, 0 at first, but not very many.
-    pub fn page(&self, place: u64, now_ms: u64, wanted: impl Fn(u32) -> bool) -> RecentPage {
-        let mut page = RecentPage {
+    pub fn page(&self, place: u64, now_ms: u64, wanted: impl Fn(u32) -> bool) -> ResultPage {
+        let mut page = ResultPage {
             next: Some(place).filter(|place| *place < END),
-            ..RecentPage::default()
+            ..ResultPage::default()
         };
         let mut scanned = 0;
         while let Some(place) = page.next.filter(|_| scanned < PAGE_SCAN) {
@@ -175,25 +175,25 @@ impl RecentWrites {
     /// This node does not execute the write any more, and has not finished it.
     pub fn abandon(&self, id: WriteId) {
         let mut shard = self.shard(id);
-        shard.forget_if(id, Recall::Running);
+        shard.forget_if(id, WriteStatus::Running);
     }
 
-    /// The attempt with that outcome may have had no effect, unless it was [learned](RecentWrites::learn).
+    /// The attempt with that outcome may have had no effect, unless it was [learned](ResultCache::learn).
     pub fn forget(&self, id: WriteId, outcome: WriteOutcome) {
-        self.shard(id).forget_if(id, Recall::Known(outcome));
+        self.shard(id).forget_if(id, WriteStatus::Known(outcome));
     }
 
     /// What became of a write whose first attempt began at that time, or later.
-    pub fn recall(&self, id: WriteId, started_ms: u64) -> Recall {
+    pub fn recall(&self, id: WriteId, started_ms: u64) -> WriteStatus {
         self.shard(id).recall(id, started_ms)
     }
 
-    /// [`recall`](RecentWrites::recall) for another node that executes the write if nobody knows it.
-    pub fn recall_for_peer(&self, id: WriteId, started_ms: u64, now_ms: u64) -> Recall {
+    /// [`recall`](ResultCache::recall) for another node that executes the write if nobody knows it.
+    pub fn recall_for_peer(&self, id: WriteId, started_ms: u64, now_ms: u64) -> WriteStatus {
         let mut shard = self.shard(id);
         let recalled = shard.recall(id, started_ms);
-        if recalled == Recall::Unknown {
-            shard.record(id, (Recall::AskedFor, 0), now_ms, now_ms);
+        if recalled == WriteStatus::Unknown {
+            shard.record(id, (WriteStatus::AskedFor, 0), now_ms, now_ms);
         }
         recalled
     }
@@ -202,8 +202,8 @@ impl RecentWrites {
     /// does so now: only those that ask from now on count.
     pub fn ask_others(&self, id: WriteId, started_ms: u64) -> bool {
         let mut shard = self.shard(id);
-        shard.forget_if(id, Recall::AskedFor);
-        shard.recall(id, started_ms) == Recall::Unknown
+        shard.forget_if(id, WriteStatus::AskedFor);
+        shard.recall(id, started_ms) == WriteStatus::Unknown
     }
 
     /// Is no write remembered?
@@ -226,17 +226,17 @@ impl RecentWrites {
 }
 
 impl Shard {
-    fn recall(&self, id: WriteId, started_ms: u64) -> Recall {
+    fn recall(&self, id: WriteId, started_ms: u64) -> WriteStatus {
         match self.known.get(&id) {
             Some(known) => known.recall,
             // It came after it began.
-            None if self.forgot_to.is_some_and(|last| started_ms <= last) => Recall::Forgotten,
-            None => Recall::Unknown,
+            None if self.forgot_to.is_some_and(|last| started_ms <= last) => WriteStatus::Forgotten,
+            None => WriteStatus::Unknown,
         }
     }
 
     /// Remembers a write that became known at that time.
-    fn record(&mut self, id: WriteId, (recall, point): (Recall, u32), at: u64, now_ms: u64) {
+    fn record(&mut self, id: WriteId, (recall, point): (WriteStatus, u32), at: u64, now_ms: u64) {
         while let Some((at, oldest)) = self.order.front().copied() {
             let is_old = at + RETENTION_MS < now_ms;
             if !is_old && self.order.len() < MAX_IN_SHARD {
@@ -265,7 +265,7 @@ impl Shard {
         }
     }
 
-    fn forget_if(&mut self, id: WriteId, recall: Recall) {
+    fn forget_if(&mut self, id: WriteId, recall: WriteStatus) {
         let is_meant = |known: &Record| known.recall == recall && !known.is_confirmed;
         if self.known.get(&id).is_some_and(is_meant) {
             self.known.remove(&id);
@@ -273,7 +273,7 @@ impl Shard {
     }
 
     /// What became of a few writes from that number on, and the number of the next one.
-    fn part(&self, first: u64, now_ms: u64) -> (Vec<RecentWrite>, Option<u64>) {
+    fn part(&self, first: u64, now_ms: u64) -> (Vec<CachedResult>, Option<u64>) {
         let first = first.max(self.taken);
         let start = usize::try_from(first - self.taken).unwrap_or(usize::MAX);
         let ids = self.order.iter().skip(start).take(LOCKED_SCAN);
@@ -282,7 +282,7 @@ impl Shard {
             let Record { recall, point, .. } = *self.known.get(id)?;
             let age_ms = now_ms.saturating_sub(*at);
             match recall {
-                Recall::Known(outcome) if age_ms < ATTEMPT_LIFETIME_MS => Some(RecentWrite {
+                WriteStatus::Known(outcome) if age_ms < ATTEMPT_LIFETIME_MS => Some(CachedResult {
                     id: *id,
                     point,
                     outcome,

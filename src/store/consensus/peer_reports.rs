@@ -1,8 +1,8 @@
-//! `Peers`: what other nodes have reported last, and when.
+//! `PeerReports`: what other nodes have reported last, and when.
 
 use std::collections::BTreeMap;
 
-use super::configuration::{Configuration, MAX_SEATS, Stamp, Voter};
+use super::configuration::{Configuration, ConfigurationId, MAX_VOTING_MEMBERS, Voter};
 use super::report::Report;
 
 /// A node is in contact if calls in both directions have succeeded within this time.
@@ -21,9 +21,9 @@ struct Peer {
 
 /// Times are milliseconds of this node's clock.
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<Voter, Peer>);
+pub(super) struct PeerReports(BTreeMap<Voter, Peer>);
 
-impl Peers {
+impl PeerReports {
     pub fn record(&mut self, now: u64, report: &Report, is_reply: bool) {
         let voter = report.sender.voter;
         let before = self.0.remove(&voter);
@@ -38,7 +38,7 @@ impl Peers {
                 replied_at
             },
         };
-        if self.0.len() < MAX_SEATS {
+        if self.0.len() < MAX_VOTING_MEMBERS {
             self.0.insert(voter, peer);
         }
     }
@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// The reports of those that are in contact, have that configuration, and go on.
-    pub fn current(&self, now: u64, stamp: Stamp) -> impl Iterator<Item = &Report> {
+    pub fn current(&self, now: u64, stamp: ConfigurationId) -> impl Iterator<Item = &Report> {
         self.reports().filter(move |report| {
             let has_contact = self.has_contact(now, report.sender.voter, CONTACT_MS);
             has_contact && report.stamp == stamp && !report.is_goodbye

@@ -6,9 +6,9 @@
 //! With `--on-split stop` a node serves only with a lease of the [`consensus`](super::consensus). While a
 //! member runs an older program, it needs `confirmations` instead, by the rules in [`quorum`].
 //!
-//! Calls `cluster`. Promises that no key is called missing which may be on the other side (`refusals`).
+//! Calls `cluster`. Promises that no key is called missing which may be on the other side (`guard`).
 
 pub(super) mod confirmations;
+pub(super) mod guard;
 pub mod losses;
 pub mod quorum;
-pub(super) mod refusals;

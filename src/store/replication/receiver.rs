@@ -1,46 +1,46 @@
-//! `CopyReceiver`: keeps the copies that other nodes send to this one as an owner, or rejects them.
+//! `ReplicaReceiver`: keeps the copies that other nodes send to this one as an owner, or rejects them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
 use crate::store::cluster::view::View;
+use crate::store::dedup::deduplicator::Deduplicator;
+use crate::store::dedup::skipped::Skipped;
 use crate::store::durable::row::Change;
-use crate::store::once::duplicates::Outcomes;
-use crate::store::once::skipped::Skipped;
+use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::{Key, NodeId};
-use crate::store::splits::losses::SplitLosses;
 use crate::store::storage::Storage;
-use crate::store::storage::unfinished_copies::{Copies, UnfinishedCopy};
+use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
 use crate::store::table::Applied;
 use crate::store::wire::{from_copy, to_read_result};
 use crate::sys::{ArcMutexGuard, Instant, Mutex, RawMutex};
 
 /// The copies of one coordinator.
-type Unfinished = ArcMutexGuard<RawMutex, Copies>;
+type Unfinished = ArcMutexGuard<RawMutex, PendingFromPrimary>;
 
 /// An owner's side of a write. Shared by threads.
-pub(crate) struct CopyReceiver {
+pub(crate) struct ReplicaReceiver {
     view: Arc<View>,
     storage: Arc<Storage>,
-    losses: Arc<SplitLosses>,
-    outcomes: Arc<Outcomes>,
+    losses: Arc<PartitionLosses>,
+    dedup: Arc<Deduplicator>,
     /// When the last copy came from a primary with another placement. Held briefly.
     stale_write_at: Mutex<Option<Instant>>,
 }
 
-impl CopyReceiver {
+impl ReplicaReceiver {
     pub fn new(
         view: &Arc<View>,
         storage: &Arc<Storage>,
-        losses: &Arc<SplitLosses>,
-        outcomes: &Arc<Outcomes>,
-    ) -> Arc<CopyReceiver> {
-        Arc::new(CopyReceiver {
+        losses: &Arc<PartitionLosses>,
+        dedup: &Arc<Deduplicator>,
+    ) -> Arc<ReplicaReceiver> {
+        Arc::new(ReplicaReceiver {
             view: view.clone(),
             storage: storage.clone(),
             losses: losses.clone(),
-            outcomes: outcomes.clone(),
+            dedup: dedup.clone(),
             stale_write_at: Mutex::default(),
         })
     }
@@ -91,7 +91,7 @@ impl CopyReceiver {
             self.storage.table.finish(copy.key(), copy.version);
         }
         drop(unfinished);
-        self.outcomes.forget(&skipped);
+        self.dedup.forget(&skipped);
         let is_durable = self
             .storage
             .disk()
@@ -113,7 +113,7 @@ impl CopyReceiver {
         let (key, version) = (Key::new(&key), write.entry.version);
         if let Some(id) = write.id.filter(|_| write.outcome.is_undone) {
             // Also if a later write has taken the key.
-            self.outcomes
+            self.dedup
                 .recent
                 .record(id, key.point, write.outcome, self.view.clock_ms());
         }
@@ -131,7 +131,7 @@ impl CopyReceiver {
         let is_durable = self.storage.disk().is_durable();
         let mut change = is_durable.then(|| Change::write(key, &write.entry, stored));
         let (applied, held) = self.storage.table.swap_in_copy(key, write.entry);
-        skipped.extend(self.outcomes.skipped(key, write.replaces, held, version));
+        skipped.extend(self.dedup.skipped(key, write.replaces, held, version));
         let is_new = match applied {
             Applied::Older(newer) => return Err(self.older(key, newer, write.must_keep)),
             Applied::Kept => true,
@@ -143,11 +143,11 @@ impl CopyReceiver {
         };
         changes.extend(change);
         if let Some(id) = write.id {
-            self.outcomes
+            self.dedup
                 .recent
                 .record(id, key.point, write.outcome, self.view.clock_ms());
         }
-        let copy = UnfinishedCopy {
+        let copy = PendingEntry {
             key: key.bytes.to_vec(),
             point: key.point,
             version,

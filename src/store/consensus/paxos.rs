@@ -1,4 +1,4 @@
-//! `Synod`: one member's state in single-decree Paxos (Lamport, "Paxos Made Simple", 2001).
+//! `PaxosState`: one member's state in single-decree Paxos (Lamport, "Paxos Made Simple", 2001).
 //!
 //! Members send their whole state in place of the four messages. A promise that arrives is a request to
 //! promise the same, and an accepted value is a request to accept it.
@@ -16,14 +16,14 @@ pub struct Ballot {
 
 /// What a member has promised and accepted. It must be saved before it is sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Synod<V> {
+pub struct PaxosState<V> {
     /// It accepts nothing in a smaller ballot.
     pub promised: Ballot,
     /// What it has accepted last.
     pub accepted: Option<(Ballot, V)>,
 }
 
-impl<V: Clone> Synod<V> {
+impl<V: Clone> PaxosState<V> {
     /// Begins a ballot above all that this member knows.
     pub fn begin(&mut self, voter: Voter) {
         let round = self.promised.round + 1;
@@ -31,7 +31,7 @@ impl<V: Clone> Synod<V> {
     }
 
     /// Accepts and promises what another member has, as far as its own promise allows.
-    pub fn follow(&mut self, other: &Synod<V>) {
+    pub fn follow(&mut self, other: &PaxosState<V>) {
         if other.accepted_in() >= Some(self.promised) {
             self.accepted.clone_from(&other.accepted);
         }
@@ -43,7 +43,7 @@ impl<V: Clone> Synod<V> {
     pub fn propose(
         &mut self,
         me: Voter,
-        others: &[(Voter, &Synod<V>)],
+        others: &[(Voter, &PaxosState<V>)],
         is_quorum: impl Fn(&[Voter]) -> bool,
         wanted: Option<V>,
     ) {
@@ -65,7 +65,7 @@ impl<V: Clone> Synod<V> {
     /// The value that this member has accepted, if a quorum of the `votes` has in the same ballot.
     pub fn chosen(
         &self,
-        votes: &[(Voter, &Synod<V>)],
+        votes: &[(Voter, &PaxosState<V>)],
         is_quorum: impl Fn(&[Voter]) -> bool,
     ) -> Option<&V> {
         let (ballot, value) = self.accepted.as_ref()?;

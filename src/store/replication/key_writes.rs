@@ -15,7 +15,7 @@ use std::sync::Arc;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::request::{PendingWrite, WriteId, WriteOutcome};
-use crate::store::storage::unfinished_copies::UnfinishedCopy;
+use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::types::Refusal;
 use crate::store::versions::{Entry, undo_of};
 
@@ -80,7 +80,7 @@ impl KeyWrites {
     }
 
     /// The replay of a copy of `entry` that is not finished and whose coordinator is gone.
-    pub fn replay(copy: UnfinishedCopy, entry: Entry, ticket: WriteTicket) -> KeyWrites {
+    pub fn replay(copy: PendingEntry, entry: Entry, ticket: WriteTicket) -> KeyWrites {
         let write = PendingWrite {
             id: copy.id,
             sequence: ticket.sequence().begin(),
@@ -104,7 +104,7 @@ impl KeyWrites {
         id: WriteId,
         outcome: WriteOutcome,
     ) -> KeyWrites {
-        let copy = UnfinishedCopy {
+        let copy = PendingEntry {
             key: key.bytes.to_vec(),
             point: key.point,
             version: entry.version,

@@ -13,12 +13,12 @@ use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_copies};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
-use crate::store::once::duplicates::Outcomes;
+use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::NodeId;
 use crate::store::request::WriteReply;
-use crate::store::splits::losses::SplitLosses;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
@@ -33,9 +33,9 @@ pub(crate) struct Coordinator {
     view: Arc<View>,
     peers: Arc<Peers>,
     storage: Arc<Storage>,
-    losses: Arc<SplitLosses>,
+    losses: Arc<PartitionLosses>,
     legacy: Arc<LegacyNodes>,
-    outcomes: Arc<Outcomes>,
+    dedup: Arc<Deduplicator>,
     pub full_disks: FullDisks,
     /// Writes that are left to the thread for stalled ones. Held briefly.
     stalled: Mutex<Vec<Execution>>,
@@ -46,9 +46,9 @@ impl Coordinator {
         view: &Arc<View>,
         peers: &Arc<Peers>,
         storage: &Arc<Storage>,
-        losses: &Arc<SplitLosses>,
+        losses: &Arc<PartitionLosses>,
         legacy: &Arc<LegacyNodes>,
-        outcomes: &Arc<Outcomes>,
+        dedup: &Arc<Deduplicator>,
     ) -> Arc<Coordinator> {
         Arc::new(Coordinator {
             view: view.clone(),
@@ -56,7 +56,7 @@ impl Coordinator {
             storage: storage.clone(),
             losses: losses.clone(),
             legacy: legacy.clone(),
-            outcomes: outcomes.clone(),
+            dedup: dedup.clone(),
             full_disks: FullDisks::default(),
             stalled: Mutex::default(),
         })
@@ -89,7 +89,7 @@ impl Coordinator {
     pub(super) fn replicate_round(&self, open: &mut [Execution]) -> bool {
         for execution in open.iter_mut() {
             execution.publish_version();
-            execution.check_id(&self.outcomes);
+            execution.check_id(&self.dedup);
         }
         // They come to disk here while the copies are on their way.
         let durable = self.append(open);
@@ -122,7 +122,7 @@ impl Coordinator {
                     if let Some(entry) = finished {
                         self.losses
                             .compare(&self.storage.table, writes.key(), &entry);
-                        self.outcomes.on_missed(writes.key(), entry.version);
+                        self.dedup.on_missed(writes.key(), entry.version);
                         self.storage.keep(writes.key(), entry);
                     }
                     writes.on_newer(&owner, newer, self.view.node.time());
@@ -177,7 +177,7 @@ impl Coordinator {
             let own = self.storage.table.version(execution.writes.key());
             let own = own.unwrap_or_default();
             execution.writes.on_own(own);
-            execution.check_id(&self.outcomes);
+            execution.check_id(&self.dedup);
             let has_all = execution.writes.targets(&routing).is_empty();
             let may_finish = routing.may_finish(execution.writes.ticket());
             if has_all && execution.writes.is_superseded() {
@@ -185,7 +185,7 @@ impl Coordinator {
                 open.extend(on_superseded(
                     &self.view,
                     &self.storage,
-                    &self.outcomes,
+                    &self.dedup,
                     execution,
                     &routing,
                 ));
@@ -200,7 +200,7 @@ impl Coordinator {
     /// Writes are not executed here any more, and are not finished.
     pub fn abandon(&self, writes: &KeyWrites) {
         for id in writes.writes().iter().filter_map(|one| one.id) {
-            self.outcomes.recent.abandon(id);
+            self.dedup.recent.abandon(id);
         }
     }
 
@@ -216,17 +216,15 @@ impl Coordinator {
             end_replay(&self.storage, &execution);
         } else if let Some(last) = writes.last() {
             let replaces = writes.writes()[0].replaces;
-            let skipped = self.outcomes.skipped(key, replaces, own, last.version);
-            self.outcomes.forget(skipped.as_slice());
+            let skipped = self.dedup.skipped(key, replaces, own, last.version);
+            self.dedup.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
         }
         let now = self.view.clock_ms();
         for (nth, write) in writes.writes().iter().enumerate() {
             // Without an id nobody waits for it.
             let Some(id) = write.id else { continue };
-            self.outcomes
-                .recent
-                .record(id, key.point, write.outcome, now);
+            self.dedup.recent.record(id, key.point, write.outcome, now);
             let reply = execution
                 .indexes
                 .get(nth)

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
 use crate::store::cluster::view::View;
-use crate::store::once::duplicates::Outcomes;
+use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
-use crate::store::storage::unfinished_copies::Orphan;
+use crate::store::storage::pending_writes::Orphan;
 
 /// The most copies that are replayed at the same time.
 const MAX_REPLAYS: usize = 10_000;
@@ -60,7 +60,7 @@ pub(super) fn start_replays(view: &View, storage: &Storage, open: &mut Vec<Execu
 pub(super) fn on_superseded(
     view: &View,
     storage: &Storage,
-    outcomes: &Outcomes,
+    dedup: &Deduplicator,
     mut replay: Execution,
     routing: &Routing,
 ) -> Option<Execution> {
@@ -73,7 +73,7 @@ pub(super) fn on_superseded(
     }
     // An owner gets what is newer too, and may replay the copy until then.
     if !routing.is_owner(routing.me(), replay.writes.key()) {
-        outcomes.leave_to_owners(replay.writes.key());
+        dedup.leave_to_owners(replay.writes.key());
         end_replay(storage, &replay);
     }
     view.return_ticket(replay.writes.finish());

@@ -1,4 +1,4 @@
-//! `SplitLosses`: counts the values that were written in a split and superseded after it.
+//! `PartitionLosses`: counts the values that were written in a split and superseded after it.
 //!
 //! Both sides of a split may write a key. When they meet, the larger version wins. Every node that sees
 //! both versions records the key. Writes from shortly before the split was noticed count too, because
@@ -38,7 +38,7 @@ const MAX_KEYS: usize = 1_000_000;
 
 /// What this node has counted. Shared by threads; times are milliseconds since 1970.
 #[derive(Debug, Default)]
-pub struct SplitLosses {
+pub struct PartitionLosses {
     /// What was written before cannot have been superseded by the split. 0 without a split.
     since: AtomicI64,
     /// The points of the keys that lost a value in this split, with the writer of that value.
@@ -49,7 +49,7 @@ pub struct SplitLosses {
     total: AtomicU64,
 }
 
-impl SplitLosses {
+impl PartitionLosses {
     /// Notices when a split begins, and logs what it has cost when it is over. Called when the members have
     /// changed. Where splits stop a store, they cost nothing.
     pub(crate) fn update(&self, node: &Node, routing: &Routing) {
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_key_is_recorded_once_and_only_for_what_was_written_in_the_split() {
-        let losses = SplitLosses::default();
+        let losses = PartitionLosses::default();
         let (before, one, other) = (
             version(SPLIT - DETECTION_MS - 1),
             version(SPLIT + 1),

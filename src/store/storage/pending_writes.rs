@@ -1,11 +1,11 @@
-//! `UnfinishedCopies`: copies at this node of writes that may not be finished.
+//! `PendingWrites`: copies at this node of writes that may not be finished.
 //!
 //! An owner gets a copy before the write is acknowledged. Nobody may read it yet, because it may never
 //! reach the other owners. So it is marked as unfinished, in the table and here.
 //!
 //! A primary numbers its writes. With each batch of copies it tells up to which number they are finished,
 //! and the marks of those are removed. A read that finds a mark asks the primary and waits (`lookup`). If
-//! the primary is gone, the owner finishes the write itself (`copies::replay`).
+//! the primary is gone, the owner finishes the write itself (`replication::replay`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 
 /// A copy that may not be finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnfinishedCopy {
+pub struct PendingEntry {
     /// The bytes of its key.
     pub key: Vec<u8>,
     /// The point of that key.
@@ -45,7 +45,7 @@ pub enum Orphan {
     Forget,
 }
 
-impl UnfinishedCopy {
+impl PendingEntry {
     /// Its key.
     pub fn key(&self) -> Key<'_> {
         Key {
@@ -68,24 +68,24 @@ impl UnfinishedCopy {
 /// The unfinished copies at one node, by the process that coordinates their writes. Shared by
 /// threads.
 #[derive(Debug, Default)]
-pub struct UnfinishedCopies {
+pub struct PendingWrites {
     /// Held for a look-up.
-    by_coordinator: Mutex<BTreeMap<NodeId, Arc<Mutex<Copies>>>>,
+    by_coordinator: Mutex<BTreeMap<NodeId, Arc<Mutex<PendingFromPrimary>>>>,
 }
 
 /// The unfinished copies of one coordinator.
 #[derive(Debug, Default)]
-pub struct Copies {
-    by_sequence: BTreeMap<i64, UnfinishedCopy>,
+pub struct PendingFromPrimary {
+    by_sequence: BTreeMap<i64, PendingEntry>,
     /// Writes with smaller numbers are finished.
     finished: i64,
 }
 
-impl UnfinishedCopies {
+impl PendingWrites {
     /// Locks the copies of a coordinator. The lock is held while a batch of its copies is
     /// applied to the table, so that the copies of a process that is gone can be listed
     /// completely.
-    pub fn of(&self, coordinator: &NodeId) -> ArcMutexGuard<RawMutex, Copies> {
+    pub fn of(&self, coordinator: &NodeId) -> ArcMutexGuard<RawMutex, PendingFromPrimary> {
         let mut all = self.by_coordinator.lock();
         let copies = match all.get(coordinator) {
             Some(copies) => copies.clone(),
@@ -127,7 +127,7 @@ impl UnfinishedCopies {
     }
 
     /// The copies of all coordinators, each of which is locked in turn.
-    pub fn all(&self) -> impl Iterator<Item = UnfinishedCopy> {
+    pub fn all(&self) -> impl Iterator<Item = PendingEntry> {
         let all = self.coordinators().into_iter();
         let copies = all.flat_map(|coordinator| self.of(&coordinator).all());
         copies.map(|(_, copy)| copy)
@@ -147,10 +147,10 @@ impl UnfinishedCopies {
     }
 }
 
-impl Copies {
+impl PendingFromPrimary {
     /// A copy of this write is in the table. One of the same number replaces it: an undo.
     /// False if the write is known to be finished.
-    pub fn add(&mut self, sequence: i64, mut copy: UnfinishedCopy) -> bool {
+    pub fn add(&mut self, sequence: i64, mut copy: PendingEntry) -> bool {
         let is_unfinished = sequence >= self.finished;
         if is_unfinished {
             // A replay comes again without its id if its write was skipped. The id is needed to forget that here.
@@ -168,7 +168,7 @@ impl Copies {
     }
 
     /// All writes with smaller numbers are finished. Returns their copies.
-    pub fn finish_before(&mut self, sequence: i64) -> Vec<UnfinishedCopy> {
+    pub fn finish_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
         self.finished = self.finished.max(sequence);
         let mut finished = Vec::with_capacity(self.by_sequence.range(..self.finished).count());
         while let Some(first) = self.by_sequence.first_entry()
@@ -180,7 +180,7 @@ impl Copies {
     }
 
     /// All unfinished copies, with the numbers of their writes.
-    pub fn all(&self) -> Vec<(i64, UnfinishedCopy)> {
+    pub fn all(&self) -> Vec<(i64, PendingEntry)> {
         let all = self.by_sequence.iter();
         all.map(|(sequence, copy)| (*sequence, copy.clone()))
             .collect()
@@ -204,8 +204,8 @@ mod tests {
         NodeId::new(Location::new("10.0.0.1", port).unwrap(), 1)
     }
 
-    fn copy(key: &[u8], version: i64) -> UnfinishedCopy {
-        UnfinishedCopy {
+    fn copy(key: &[u8], version: i64) -> PendingEntry {
+        PendingEntry {
             key: key.to_vec(),
             point: 0,
             version,
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn copies_are_finished_up_to_the_number_that_the_coordinator_sends() {
-        let unfinished = UnfinishedCopies::default();
+        let unfinished = PendingWrites::default();
         let mut copies = unfinished.of(&node(1));
         for (sequence, key) in [(1, b"a"), (2, b"b"), (3, b"c")] {
             assert!(copies.add(sequence, copy(key, sequence * 10)));
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_coordinator_is_forgotten_when_nothing_is_unfinished() {
-        let unfinished = UnfinishedCopies::default();
+        let unfinished = PendingWrites::default();
         unfinished.of(&node(1)).add(5, copy(b"a", 7));
         unfinished.forget(&node(1));
         assert_eq!(unfinished.coordinators(), [node(1)]);

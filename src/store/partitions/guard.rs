@@ -1,4 +1,4 @@
-//! `Refusals`: what a node refuses because other members are not there.
+//! `PartitionGuard`: what a node refuses because other members are not there.
 //!
 //! * Every call, on the side of a split that stops, and while a restart from disks waits for members.
 //! * To say that a key is missing, while so many members are out of reach that they may have all its copies.
@@ -35,7 +35,7 @@ const STOPPED: &str = "this node does not reach more than half of the members, a
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 
 /// Decides whether a call of a client is admitted. Shared by threads.
-pub(crate) struct Refusals {
+pub(crate) struct PartitionGuard {
     view: Arc<View>,
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
@@ -47,13 +47,13 @@ pub(crate) struct Refusals {
     searches_until: OnceLock<Instant>,
 }
 
-impl Refusals {
+impl PartitionGuard {
     pub fn new(
         view: &Arc<View>,
         throttle: &Arc<Throttle>,
         confirmations: &Arc<Confirmations>,
-    ) -> Arc<Refusals> {
-        Arc::new(Refusals {
+    ) -> Arc<PartitionGuard> {
+        Arc::new(PartitionGuard {
             view: view.clone(),
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
@@ -99,7 +99,7 @@ impl Refusals {
         }
     }
 
-    /// [`check_missing`](Refusals::check_missing) for a caller that can wait. While a member has just gone
+    /// [`check_missing`](PartitionGuard::check_missing) for a caller that can wait. While a member has just gone
     /// out of reach its process may have ended, and is no reason to refuse then.
     pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), Refusal> {
         let is_new = |(_, time): &(Location, Duration)| *time < PROOF_TIME;

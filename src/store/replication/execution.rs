@@ -1,9 +1,9 @@
 //! `Execution`: writes of one key in progress at this node, with what they hold.
 
 use super::key_writes::KeyWrites;
+use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::durable::row::Change;
-use crate::store::once::duplicates::Outcomes;
 use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::sys::Instant;
@@ -60,10 +60,10 @@ impl Execution {
     }
 
     /// A replay does not spread the outcome of a write that was skipped.
-    pub fn check_id(&mut self, outcomes: &Outcomes) {
+    pub fn check_id(&mut self, dedup: &Deduplicator) {
         if self.replay_of.is_some() {
             self.writes
-                .drop_id_if(|id, outcome| outcomes.was_skipped(id, outcome));
+                .drop_id_if(|id, outcome| dedup.was_skipped(id, outcome));
         }
     }
 

@@ -11,44 +11,44 @@ fn outcome(version: i64) -> WriteOutcome {
 
 #[test]
 fn a_write_is_known_by_its_id_for_half_a_minute() {
-    let (recent, ids) = (RecentWrites::default(), WriteIds::default());
+    let (recent, ids) = (ResultCache::default(), WriteIds::default());
     let (first, second) = (ids.next(), ids.next());
     recent.record(first, POINT, outcome(7), 1_000);
-    assert_eq!(recent.recall(first, 2_000), Recall::Known(outcome(7)));
-    assert_eq!(recent.recall(second, 2_000), Recall::Unknown);
+    assert_eq!(recent.recall(first, 2_000), WriteStatus::Known(outcome(7)));
+    assert_eq!(recent.recall(second, 2_000), WriteStatus::Unknown);
     assert!(recent.begin(second, POINT, 2_000));
-    assert_eq!(recent.recall(second, 2_000), Recall::Running);
+    assert_eq!(recent.recall(second, 2_000), WriteStatus::Running);
     recent.abandon(second);
     recent.abandon(first);
-    assert_eq!(recent.recall(second, 2_000), Recall::Unknown);
+    assert_eq!(recent.recall(second, 2_000), WriteStatus::Unknown);
     recent.record(first, POINT, outcome(8), 1_500);
-    assert_eq!(recent.recall(first, 2_000), Recall::Known(outcome(8)));
+    assert_eq!(recent.recall(first, 2_000), WriteStatus::Known(outcome(8)));
     // Of the same shard.
     let later = WriteId {
         number: first.number.wrapping_add(SHARDS as i64),
         ..first
     };
     recent.record(later, POINT, outcome(9), 1_001 + RETENTION_MS);
-    assert_eq!(recent.recall(first, 40_000), Recall::Unknown);
+    assert_eq!(recent.recall(first, 40_000), WriteStatus::Unknown);
 }
 
 #[test]
 fn of_two_nodes_that_ask_each_other_at_the_same_time_none_begins() {
-    let (one, other) = (RecentWrites::default(), RecentWrites::default());
+    let (one, other) = (ResultCache::default(), ResultCache::default());
     let id = WriteIds::default().next();
     assert!(one.ask_others(id, 1) && other.ask_others(id, 1));
-    assert_eq!(one.recall_for_peer(id, 1, 2), Recall::Unknown);
-    assert_eq!(other.recall_for_peer(id, 1, 2), Recall::Unknown);
+    assert_eq!(one.recall_for_peer(id, 1, 2), WriteStatus::Unknown);
+    assert_eq!(other.recall_for_peer(id, 1, 2), WriteStatus::Unknown);
     assert!(!one.begin(id, POINT, 3) && !other.begin(id, POINT, 3));
     // The next attempt finds nobody in its way.
     assert!(one.ask_others(id, 4));
-    assert_eq!(other.recall_for_peer(id, 1, 5), Recall::AskedFor);
+    assert_eq!(other.recall_for_peer(id, 1, 5), WriteStatus::AskedFor);
     assert!(one.begin(id, POINT, 6));
-    assert_eq!(one.recall_for_peer(id, 1, 7), Recall::Running);
+    assert_eq!(one.recall_for_peer(id, 1, 7), WriteStatus::Running);
 }
 
 /// All pages that one sends for these points.
-fn pages(recent: &RecentWrites, now_ms: u64, points: &[u32]) -> Vec<RecentWrite> {
+fn pages(recent: &ResultCache, now_ms: u64, points: &[u32]) -> Vec<CachedResult> {
     let (mut writes, mut next) = (Vec::new(), Some(0));
     while let Some(place) = next {
         let page = recent.page(place, now_ms, |point| points.contains(&point));
@@ -61,8 +61,8 @@ fn pages(recent: &RecentWrites, now_ms: u64, points: &[u32]) -> Vec<RecentWrite>
 #[test]
 fn a_new_owner_learns_what_became_of_the_writes_of_its_keys() {
     let (old, new, ids) = (
-        RecentWrites::default(),
-        RecentWrites::default(),
+        ResultCache::default(),
+        ResultCache::default(),
         WriteIds::default(),
     );
     let all: Vec<WriteId> = (0..40_000).map(|_| ids.next()).collect();
@@ -78,10 +78,10 @@ fn a_new_owner_learns_what_became_of_the_writes_of_its_keys() {
     assert_eq!(sent.len(), 20_000);
     sent.iter().for_each(|write| new.learn(write, 300));
     let known = |at: usize| new.recall(all[at], 300);
-    assert_eq!(known(0), Recall::Known(outcome(90_000)));
-    assert_eq!(known(39_998), Recall::Known(outcome(39_999)));
-    assert_eq!(known(39_999), Recall::Unknown, "of another key");
-    assert_eq!(new.recall(running, 300), Recall::Unknown);
+    assert_eq!(known(0), WriteStatus::Known(outcome(90_000)));
+    assert_eq!(known(39_998), WriteStatus::Known(outcome(39_999)));
+    assert_eq!(known(39_999), WriteStatus::Unknown, "of another key");
+    assert_eq!(new.recall(running, 300), WriteStatus::Unknown);
     assert!(!new.begin(all[2], 0, 300), "an earlier attempt had effect");
 }
 
@@ -92,7 +92,7 @@ fn ids_of_two_processes_differ() {
 
 #[test]
 fn a_full_memory_says_that_it_may_have_forgotten() {
-    let recent = RecentWrites::default();
+    let recent = ResultCache::default();
     let id = |number: usize| WriteId {
         origin: 0,
         number: (number * SHARDS) as i64,
@@ -100,19 +100,22 @@ fn a_full_memory_says_that_it_may_have_forgotten() {
     for number in 0..=MAX_IN_SHARD {
         recent.record(id(number), POINT, outcome(1), 1_000);
     }
-    assert_eq!(recent.recall(id(0), 1_000), Recall::Forgotten);
-    assert_eq!(recent.recall(id(1), 1_000), Recall::Known(outcome(1)));
+    assert_eq!(recent.recall(id(0), 1_000), WriteStatus::Forgotten);
+    assert_eq!(recent.recall(id(1), 1_000), WriteStatus::Known(outcome(1)));
     let later = recent.recall(id(0), 1_001);
-    assert_eq!(later, Recall::Unknown, "it is not one of them");
+    assert_eq!(later, WriteStatus::Unknown, "it is not one of them");
 }
 
 #[test]
 fn what_another_node_has_confirmed_is_not_forgotten() {
-    let ([own, other], id) = (<[RecentWrites; 2]>::default(), WriteIds::default().next());
+    let ([own, other], id) = (<[ResultCache; 2]>::default(), WriteIds::default().next());
     own.record(id, POINT, outcome(7), 0);
     other.record(id, POINT, outcome(7), 0);
     own.learn(&other.page(0, 0, |_| true).writes[0], 0);
-    for (node, left) in [(own, Recall::Known(outcome(7))), (other, Recall::Unknown)] {
+    for (node, left) in [
+        (own, WriteStatus::Known(outcome(7))),
+        (other, WriteStatus::Unknown),
+    ] {
         node.forget(id, outcome(7));
         assert_eq!(node.recall(id, 0), left);
     }

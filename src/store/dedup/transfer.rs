@@ -15,15 +15,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
-use super::duplicates::Outcomes;
-use super::recent_writes::{END, RecentPage, RecentWrite};
+use super::deduplicator::Deduplicator;
+use super::result_cache::{CachedResult, END, ResultPage};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 
-impl Outcomes {
+impl Deduplicator {
     /// Copies what a source knows of recent writes. Called when all of its pages were copied. False if
     /// the source is not ready. Blocks for a few calls.
     pub fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
@@ -107,7 +107,7 @@ impl Outcomes {
                 .all()
                 .map(|copy| copy.version)
                 .collect();
-            let is_finished = |write: &&RecentWrite| !unfinished.contains(&write.outcome.version);
+            let is_finished = |write: &&CachedResult| !unfinished.contains(&write.outcome.version);
             let finished = page.writes.iter().filter(is_finished);
             writes.extend(finished.map(|write| to_recent_write(write, false)));
             next = page.next.map(|next| END + next);
@@ -160,8 +160,8 @@ impl Outcomes {
         }
         let (mut place, now) = (Some(0), self.view.clock_ms());
         while let Some(at) = place {
-            let RecentPage { writes, next } = self.recovered_writes.page(at, now, |_| true);
-            let has_it = |write: &&RecentWrite| {
+            let ResultPage { writes, next } = self.recovered_writes.page(at, now, |_| true);
+            let has_it = |write: &&CachedResult| {
                 self.storage
                     .table
                     .has_version(write.point, write.outcome.version)
@@ -175,7 +175,7 @@ impl Outcomes {
 }
 
 /// What became of a write, for a node that becomes an owner of its key.
-fn to_recent_write(write: &RecentWrite, is_from_disk: bool) -> wire::RecentWrite {
+fn to_recent_write(write: &CachedResult, is_from_disk: bool) -> wire::RecentWrite {
     let WriteId { origin, number } = write.id;
     let outcome = write.outcome;
     wire::RecentWrite {
@@ -190,7 +190,7 @@ fn to_recent_write(write: &RecentWrite, is_from_disk: bool) -> wire::RecentWrite
 }
 
 /// What another node knows of a write. Is it only from its disk?
-pub fn from_recent_write(write: wire::RecentWrite) -> (RecentWrite, bool) {
+pub fn from_recent_write(write: wire::RecentWrite) -> (CachedResult, bool) {
     let id = write.id.unwrap_or_default();
     let age = id.age.and_then(|age| u64::try_from(age).ok());
     let outcome = WriteOutcome {
@@ -199,7 +199,7 @@ pub fn from_recent_write(write: wire::RecentWrite) -> (RecentWrite, bool) {
         is_undone: write.is_undone.unwrap_or(false),
         is_unmet: write.differs.unwrap_or(false),
     };
-    let write_of = RecentWrite {
+    let write_of = CachedResult {
         id: id.into(),
         point: write.point.unwrap_or(0) as u32,
         outcome,

@@ -1,0 +1,42 @@
+//! The paths under which modules and types of the store were released, before they moved or were renamed.
+//!
+//! They are hidden aliases that keep old programs compiling. Code in this crate uses the current paths.
+
+pub use super::partitions::quorum;
+pub use super::reading::{list, network_scan};
+pub use super::rebalance::sequence as write_sequence;
+pub use super::replication as copies;
+pub use super::replication::key_writes;
+pub use super::writing::primary_clocks;
+
+/// The old name of `dedup`.
+pub mod once {
+    pub use super::recent_writes;
+    pub use crate::store::dedup::transfer;
+}
+
+/// The old name of `dedup::result_cache`.
+pub mod recent_writes {
+    pub use crate::store::dedup::result_cache::{
+        CachedResult as RecentWrite, ResultCache as RecentWrites, ResultPage as RecentPage,
+        WriteStatus as Recall, *,
+    };
+}
+
+/// The old name of `partitions`.
+pub mod splits {
+    pub use super::{quorum, split_losses as losses};
+}
+
+/// The old name of `partitions::losses`.
+pub mod split_losses {
+    pub use crate::store::partitions::losses::{PartitionLosses as SplitLosses, *};
+}
+
+/// The old name of `storage::pending_writes`.
+pub mod unfinished_copies {
+    pub use crate::store::storage::pending_writes::{
+        PendingEntry as UnfinishedCopy, PendingFromPrimary as Copies,
+        PendingWrites as UnfinishedCopies, *,
+    };
+}
