@@ -24,10 +24,10 @@
 //! | spread copies over racks or buildings | [`zones`] |
 //! | look up a limit | [`limits`] |
 //! | compare and measure its speed | [`performance`] |
-//! | run the tests | [`testing`] |
+//! | run the tests | [`contributing`] |
 //! | run whole nodes under a seed | [`simulator`] |
 //! | work with nodes of the program of 2009 | [`original`] |
-//! | know how it is built | [`design`] |
+//! | know how it is built | [`architecture`] |
 
 // Links in the files end in definitions such as `[tls]: tls.md`, for readers of the files. Of two definitions the first
 // one counts. So here, where each page is a module, definitions of all modules come before the page.
@@ -43,6 +43,6 @@ macro_rules! pages {
 
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
-    consistency failures clocks splits zones limits performance testing original design
+    consistency failures clocks splits zones limits performance contributing original architecture
     python work simulator
 }

@@ -113,7 +113,7 @@ fn the_lists_of_licences_in_tests_ci_and_guide_are_equal() {
     let deny = include_str!("../../.ci/deny.toml");
     assert!(deny.contains(&format!("allow = [\n{quoted}]")), "{quoted}");
     let listed = COMPATIBLE.join(", ");
-    let page = include_str!("../../src/guide/design.md").replace('\n', " ");
+    let page = include_str!("../../src/guide/architecture.md").replace('\n', " ");
     assert!(page.contains(&listed), "{listed}");
 }
 

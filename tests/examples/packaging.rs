@@ -30,7 +30,7 @@ fn the_package_of_the_crate_has_sources_and_examples_and_no_tests() {
     let has = |file: &str| files.lines().any(|line| line == file);
     for file in [
         "src/lib.rs",
-        "src/guide/design.md",
+        "src/guide/architecture.md",
         "src/http/page.html",
         "thrift/diststore.thrift",
         "examples/python/client.py",

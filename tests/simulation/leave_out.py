@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Shows that the simulator finds faults: leaves one step of the store out at a time.
 
-    leave_out.py [PART...]  each step, or those with a PART in their name, must turn its worlds red
+    leave_out.py [PART...]  each step, or those with a PART in their name, must turn its scenarios red
     leave_out.py --check    only checks that the code of each step is still there
 
 The steps are in `steps.toml`. A copy of the crate in `target/leave_out` gets a switch for each, and is
@@ -31,7 +31,7 @@ fn is_left_out(step: &str) -> bool {
 
 class Step(TypedDict):
     edits: list[list[str]]
-    worlds: str
+    scenarios: str
     long: NotRequired[bool]
 
 
@@ -81,9 +81,9 @@ def build(changed: dict[Path, str]) -> str:
 
 
 def broken_promise(program: str, step: Step, left_out: str) -> str | None:
-    """What the first red run of its worlds says."""
+    """What the first red run of its scenarios says."""
     environment = os.environ | {"SIMULATION_LEAVE_OUT": left_out, "LONG_TESTS": "1" if step.get("long") else ""}
-    run = subprocess.run([program, step["worlds"]], env=environment, capture_output=True, text=True, check=False)
+    run = subprocess.run([program, step["scenarios"]], env=environment, capture_output=True, text=True, check=False)
     broken = re.search(r"^seed \d+: BROKEN: .*", run.stdout, re.MULTILINE)
     return broken[0] if broken else None
 
@@ -95,11 +95,11 @@ def main(*parts: str) -> None:
         return
     program = build(changed)
     chosen = {name: step for name, step in steps.items() if any(part in name for part in parts or [""])}
-    by_worlds = {step["worlds"]: step for step in chosen.values()}
-    red = {worlds for worlds, step in by_worlds.items() if broken_promise(program, step, "")}
+    by_scenarios = {step["scenarios"]: step for step in chosen.values()}
+    red = {scenarios for scenarios, step in by_scenarios.items() if broken_promise(program, step, "")}
     found = 0
     for name, step in chosen.items():
-        is_red = step["worlds"] in red
+        is_red = step["scenarios"] in red
         broken = None if is_red else broken_promise(program, step, name)
         found += broken is not None
         print(f"{name}: {broken or ('RED WITH IT TOO' if is_red else 'NOT FOUND')}", flush=True)

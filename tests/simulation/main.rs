@@ -34,4 +34,4 @@ mod run;
 mod scene;
 mod story;
 mod workload;
-mod worlds;
+mod scenarios;
