@@ -1,36 +1,38 @@
-//! The guide: one page for each topic, in the order in which a new user needs them.
+//! The guide, with one page for each topic. The pages that a new user needs first are at the top.
 //!
-//! | to | read |
+//! | topic | page |
 //! |---|---|
-//! | start nodes, lose one, break a store on purpose | [`start`] |
-//! | spread files or jobs over machines | [`work`] |
-//! | know what each program does, and its exit statuses | [`programs`] |
-//! | connect nodes on several hosts | [`joining`] |
-//! | install, run as a service or in a container, stop, restart | [`operations`] |
-//! | upgrade, go back, know what stays compatible | [`upgrades`] |
-//! | encrypt, and keep strangers out | [`tls`] |
-//! | see whether the store is whole | [`status`] |
-//! | have alarms, metrics, a page in the browser | [`monitoring`] |
-//! | back up, list and delete keys | [`backup`] |
-//! | load CSV, TSV or JSON Lines | [`import`] |
-//! | keep keys on disk, and start again after a power cut | [`durability`] |
-//! | use a store, or take a share of work, in Python | [`python`] |
-//! | call a store from Rust and other languages | [`clients`] |
-//! | put a Thrift service of your own on the network | [`services`] |
-//! | know what reads and writes promise; conditions, expiry | [`consistency`] |
-//! | know what happens when nodes die, hang or are split | [`failures`] |
-//! | know what a wrong clock or a suspend does | [`clocks`] |
-//! | let only one side of a split serve | [`splits`] |
-//! | spread copies over racks or buildings | [`zones`] |
-//! | look up a limit | [`limits`] |
-//! | compare and measure its speed | [`performance`] |
-//! | run the tests | [`contributing`] |
-//! | run whole nodes under a seed | [`simulator`] |
-//! | work with nodes of the program of 2009 | [`original`] |
-//! | know how it is built | [`architecture`] |
+//! | Start a few nodes and see what happens when they fail | [`start`] |
+//! | Spread files or jobs over several machines | [`work`] |
+//! | Look up the commands and their exit statuses | [`programs`] |
+//! | Connect nodes on several hosts into a cluster | [`joining`] |
+//! | Install, run as a service or in a container, stop and restart | [`operations`] |
+//! | Upgrade or downgrade a cluster, and see what stays compatible | [`upgrades`] |
+//! | Encrypt connections and authenticate nodes and clients | [`tls`] |
+//! | Check whether a store is healthy | [`status`] |
+//! | Set up alerts, metrics and the status page | [`monitoring`] |
+//! | Back up, list and delete keys | [`backup`] |
+//! | Import CSV, TSV or JSON Lines | [`import`] |
+//! | Keep keys on disk and restart after a power cut | [`durability`] |
+//! | Use a store or share work from Python | [`python`] |
+//! | Use a store from Rust and other languages | [`clients`] |
+//! | Run your own Thrift service as a cluster | [`services`] |
+//! | Learn what reads and writes guarantee, including conditional writes and expiry | [`consistency`] |
+//! | Learn what happens when nodes crash, hang or lose contact | [`failures`] |
+//! | Learn what happens when a clock is wrong or a machine sleeps | [`clocks`] |
+//! | Let only the majority serve during a network partition | [`splits`] |
+//! | Spread replicas over racks or buildings | [`zones`] |
+//! | Look up a limit | [`limits`] |
+//! | Compare and measure performance | [`performance`] |
+//! | Work with legacy nodes, which run the Python program of 2009 | [`original`] |
+//! | Look up a term | [`glossary`] |
+//! | Understand how the system is built and why it is correct | [`architecture`] |
+//! | Run the tests, and add an RPC, an option, a metric or a scenario | [`contributing`] |
+//! | Test whole nodes in a deterministic simulation | [`simulator`] |
 
-// Links in the files end in definitions such as `[tls]: tls.md`, for readers of the files. Of two definitions the first
-// one counts. So here, where each page is a module, definitions of all modules come before the page.
+// Each Markdown file ends with link definitions such as `[tls]: tls.md`, which work for people who read the
+// files directly. In rustdoc each page is a module, so the links must lead to modules instead. Markdown uses
+// the first definition of a link, so this macro puts a definition for every module in front of each page.
 macro_rules! pages {
     (all $($page:ident)*) => { pages!(each [$($page)*] $($page)*); };
     (each $all:tt $($page:ident)*) => { $(pages!(one $page $all);)* };
@@ -44,5 +46,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
     consistency failures clocks splits zones limits performance contributing original architecture
-    python work simulator
+    python work simulator glossary
 }
