@@ -1,4 +1,5 @@
-//! Parses the command line and the environment, and says which of the two a bad value came from.
+//! Parses the command line and the environment. If an invalid value came from an environment variable, the
+//! error message names that variable.
 
 use std::env::{args_os, var_os};
 use std::ffi::{OsStr, OsString};
@@ -8,10 +9,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 
-/// The options of this process. Ends it if they are wrong, or ask for help.
+/// Parses the arguments of this process. Exits if they are invalid or if they ask for help.
 pub(super) fn parse(command: Command) -> ArgMatches {
     let arguments = join_peers(args_os(), command.get_positionals().next().is_some());
-    // `NAME=` is how an environment file or a container leaves a variable unset.
+    // Treat an empty variable as unset, because environment files and containers write `NAME=` for "no value".
     let mut command = command.mut_args(|option| match option.get_env() {
         Some(name) if var_os(name).is_some_and(|value| value.is_empty()) => option.env(None),
         _ => option,
@@ -28,12 +29,13 @@ pub(super) fn parse(command: Command) -> ArgMatches {
     })
 }
 
-/// Has the variable a value that is not empty?
+/// Returns true if the environment variable is set and not empty.
 pub(super) fn is_set(variable: impl AsRef<OsStr>) -> bool {
     var_os(variable).is_some_and(|value| !value.is_empty())
 }
 
-/// For the end of a message that quotes the value of a variable: the name of that. Otherwise nothing.
+/// Returns the suffix ` (from NAME)` if `message` quotes a value that came from the environment variable
+/// `NAME`. Otherwise returns an empty string.
 pub(super) fn variable_in(message: &str, command: &Command, matches: &ArgMatches) -> String {
     let is_quoted = |option: &&Arg| {
         let id = option.get_id().as_str();
@@ -48,24 +50,29 @@ pub(super) fn variable_in(message: &str, command: &Command, matches: &ArgMatches
     variable.map_or(String::new(), |name| format!(" (from {})", name.display()))
 }
 
+/// Returns a hint to add to a parse error, if the user probably meant `--help` or if the invalid value came
+/// from an environment variable.
 fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<String> {
     let shown = error.get(ContextKind::InvalidArg)?.to_string();
     let option = command
         .get_arguments()
         .find(|option| option.to_string() == shown)?;
     if error.kind() == ErrorKind::InvalidValue && option.get_short() == Some('h') {
-        return Some("-h names a peer; for help, give --help".into());
+        return Some("-h is short for --host; use --help to see the help".into());
     }
     let variable = option.get_env()?.display().to_string();
+    // Parse again without the environment. If the same error remains, the user typed the invalid value.
     let without = command
         .mut_args(|option| option.env(None))
         .try_get_matches_from(arguments);
     let is_typed = without.is_err_and(|other| other.kind() == error.kind());
-    (!is_typed).then(|| format!("this value is from {variable}"))
+    (!is_typed).then(|| format!("this value comes from {variable}"))
 }
 
-/// Joins what the shell has split in `-h A, B`. If the program `takes_words`, only an IP address or `localhost`
-/// is joined: after `-h $A,$UNSET` a prefix must not become a peer, and all keys be listed instead.
+/// Rejoins a list of peers that the shell has split at a space, as in `-h A, B`.
+///
+/// If the command has positional arguments (`takes_words`), only an IP address or `localhost` is joined to
+/// the list. Otherwise `storelist -h $A,$UNSET PREFIX` would treat the prefix as a peer and list all keys.
 fn join_peers(arguments: impl Iterator<Item = OsString>, takes_words: bool) -> Vec<OsString> {
     let is_peer = |word: &str| {
         let first = word.split(',').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The options that every program has.
+//! The options that every command has: logging, shell completions and the man page.
 
 use ::log::LevelFilter;
 use clap::{Args, Command};
@@ -7,28 +7,29 @@ use clap_mangen::Man;
 
 use super::log::{self, LogFormat};
 
-// The options of every program. A doc comment would describe each program in its `--help`.
+// This is not a doc comment, because clap would use it as the description of every command in `--help`.
 #[derive(Debug, Args)]
 pub struct CommonOptions {
-    /// Log details too, on stderr; RUST_LOG overrides this
+    /// Log debug messages to stderr (RUST_LOG overrides this option)
     #[arg(short, long)]
     verbose: bool,
 
-    /// How log lines are written; NO_COLOR turns colors off
+    /// Format of log lines (set NO_COLOR to turn colors off)
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "text")]
     log_format: LogFormat,
 
-    /// Print completions of this program for a shell, and exit
+    /// Print a completion script for the given shell and exit
     #[arg(long, exclusive = true, value_name = "SHELL")]
     completions: Option<Shell>,
 
-    /// Print the man page of this program (roff), and exit
+    /// Print the man page in roff format and exit
     #[arg(long, exclusive = true)]
     man_page: bool,
 }
 
 impl CommonOptions {
-    /// Starts logging. A `quiet` program logs warnings and errors only, without time and level, unless it is verbose.
+    /// Starts logging. Unless `--verbose` is given, a `quiet` command logs only warnings and errors, and
+    /// prints them without a timestamp or level.
     pub fn start_log(&self, quiet: bool) {
         let level = match (self.verbose, quiet) {
             (true, _) => LevelFilter::Debug,
@@ -38,14 +39,14 @@ impl CommonOptions {
         log::start(level, self.log_format, quiet && !self.verbose);
     }
 
-    /// The completions or the man page of the program, if they are asked for.
+    /// Returns the completion script or the man page, if the options ask for one of them.
     pub fn describe(&self, mut command: Command) -> Option<Vec<u8>> {
         let mut text = Vec::new();
         if let Some(shell) = self.completions {
             let name = command.get_name().to_owned();
             clap_complete::generate(shell, &mut command, name, &mut text);
         } else if self.man_page {
-            // A Vec takes all bytes.
+            // Writing to a `Vec` cannot fail.
             Man::new(command).render(&mut text).ok()?;
         } else {
             return None;

@@ -1,4 +1,5 @@
-//! Ends of a program before its body does: by `--timeout`, by a signal, or with its reader.
+//! Exits a command early, with cleanup: when `--timeout` expires, when a signal arrives, or when the reader of
+//! stdout goes away.
 
 use std::fmt::Display;
 use std::os::fd::AsFd;
@@ -14,19 +15,19 @@ use parking_lot::Mutex;
 use super::FAILED;
 use crate::error::Error;
 
-/// The exit status of a program that a signal has ended, whichever it was: that of SIGINT.
+/// The exit status after any signal. Shells use this number for SIGINT.
 pub(super) const INTERRUPTED: i32 = 130;
 
-/// What a program that waits has seen last, for the message of `--timeout`.
+/// The last state that a waiting command observed. The error message of `--timeout` includes it.
 static LAST_SEEN: Mutex<String> = Mutex::new(String::new());
 
-/// What the program must not leave behind.
+/// The cleanup that must run before the process exits.
 static UNDO: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
 
-/// What is done at a signal. Held while it is done.
+/// The current signal handler. The lock is held while the handler runs.
 static ON_SIGNAL: Mutex<Option<Box<dyn FnMut() + Send>>> = Mutex::new(None);
 
-/// Undoes what [`undo_at_end`] was given, when it is dropped.
+/// A guard that runs the cleanup registered with [`undo_at_end`] when it is dropped.
 #[must_use]
 pub struct Undo(());
 
@@ -36,15 +37,15 @@ impl Drop for Undo {
     }
 }
 
-/// Calls `undo` when the result is dropped, or when a signal or `--timeout` ends the program before.
-/// Called once at most.
+/// Registers `undo` as the cleanup of this process. It runs at most once: when the returned guard is dropped,
+/// or earlier if a signal or `--timeout` makes the process exit.
 pub fn undo_at_end(undo: impl FnOnce() + Send + 'static) -> Undo {
     *UNDO.lock() = Some(Box::new(undo));
     set_handler(|| end(INTERRUPTED));
     Undo(())
 }
 
-/// Ends what [`say_if_interrupted`] began, when it is dropped.
+/// A guard that cancels the message registered with [`say_if_interrupted`] when it is dropped.
 #[must_use]
 pub(crate) struct Interruptible(());
 
@@ -54,8 +55,8 @@ impl Drop for Interruptible {
     }
 }
 
-/// Logs how far the program came if a signal or `--timeout` ends it before the result is dropped. Takes the
-/// place of [`undo_at_end`].
+/// Logs the progress that `how_far` describes if a signal or `--timeout` makes the process exit while the
+/// returned guard is alive. Replaces any cleanup that was registered with [`undo_at_end`].
 pub(crate) fn say_if_interrupted(
     how_far: impl FnOnce() -> String + Send + 'static,
 ) -> Interruptible {
@@ -69,19 +70,20 @@ fn undo() {
     undo.into_iter().for_each(|undo| undo());
 }
 
-/// Ends this process, in good order.
+/// Runs the cleanup, flushes the log and exits with `status`.
 pub(super) fn end(status: i32) -> ! {
     undo();
     super::log::flush();
     crate::sys::process::exit(status)
 }
 
-/// A program waits, and this is what it sees: if `--timeout` ends it, its message says that too.
+/// Records the state that a waiting command has just observed. If `--timeout` expires, the error message
+/// includes this state.
 pub fn keeps_waiting(seen: impl Display) {
     *LAST_SEEN.lock() = seen.to_string();
 }
 
-/// Ends this process with [`FAILED`] if it still runs after `time`. Only the first call counts.
+/// Makes the process exit with [`FAILED`] if it is still running after `time`. Later calls have no effect.
 ///
 /// # Errors
 /// [`Error::Io`] if no thread can be started.
@@ -93,8 +95,8 @@ pub(super) fn exit_after(time: Duration) -> Result<(), Error> {
     let exit = move || {
         thread::sleep(time);
         match LAST_SEEN.lock().as_str() {
-            "" => error!("not done after {time:?}"),
-            seen => error!("not done after {time:?}: {seen}"),
+            "" => error!("timed out after {time:?}"),
+            seen => error!("timed out after {time:?}: {seen}"),
         }
         end(i32::from(FAILED));
     };
@@ -102,14 +104,15 @@ pub(super) fn exit_after(time: Duration) -> Result<(), Error> {
     watch.map(drop).map_err(Error::Io)
 }
 
-/// Ends this process with status 0 when nobody reads stdout any more, also while it has nothing to write.
+/// Makes the process exit with status 0 as soon as the reader of stdout goes away, even if the process has
+/// nothing to write at that moment.
 ///
 /// # Errors
 /// [`Error::Io`] if no thread can be started.
 pub(crate) fn end_with_reader() -> Result<(), Error> {
     let wait = || {
         let stdout = std::io::stdout();
-        // An error and a hang-up are reported without being asked for.
+        // `poll` always reports errors and hang-ups, so no event needs to be requested.
         let mut polled = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
         while poll(&mut polled, PollTimeout::NONE) == Err(Errno::EINTR) {}
         let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
@@ -124,7 +127,7 @@ pub(crate) fn end_with_reader() -> Result<(), Error> {
     watch.map(drop).map_err(Error::Io)
 }
 
-/// From now on calls this, and nothing else, at SIGINT (ctrl-C), SIGTERM and SIGHUP.
+/// Installs `on_signal` as the handler of SIGINT (Ctrl-C), SIGTERM and SIGHUP. Replaces the previous handler.
 pub(super) fn set_handler(on_signal: impl FnMut() + Send + 'static) {
     #[cfg(feature = "testing")]
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
@@ -140,6 +143,8 @@ pub(super) fn set_handler(on_signal: impl FnMut() + Send + 'static) {
     if before.is_none()
         && let Err(e) = ctrlc::set_handler(call)
     {
-        error!("signals end this process at once: {e}");
+        error!(
+            "cannot install a signal handler, so a signal will kill this process without cleanup: {e}"
+        );
     }
 }

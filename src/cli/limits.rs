@@ -1,4 +1,5 @@
-//! `LimitOptions`: what a node accepts from its peers, within the resources of its process.
+//! `LimitOptions`: limits on the connections and messages that a node accepts. The connection limit is adjusted
+//! to the number of file descriptors that the process may open.
 
 use std::time::Duration;
 
@@ -8,53 +9,60 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::rpc::limits::ServerLimits;
 
-/// The smallest `--max-message-size`. The gossip of a large network fits well.
+/// The smallest allowed `--max-message-size`. It leaves ample room for the gossip messages of a large cluster.
 const MIN_MESSAGE_SIZE: u64 = 1024 * 1024;
 
-/// One file descriptor out of this many is reserved for listeners, the log, and the node's own
-/// calls. Without these calls other nodes would declare the node down.
+/// One in this many file descriptors is reserved for listeners, the log and the node's outgoing calls. If the
+/// node could not make calls, the other nodes would declare it down.
 const RESERVE: u64 = 4;
 
-/// The options that limit what a node accepts.
+/// The options that limit the connections and messages that a node accepts.
 #[derive(Debug, Args)]
 pub struct LimitOptions {
-    /// Evict the longest-idle connections if more than this many are open
+    /// Maximum number of open connections
     ///
-    /// The number is smaller if the process cannot have a third more file descriptors than this.
+    /// Above this limit, the node closes the connections that have been idle the longest. The node needs
+    /// about four file descriptors for every three connections, and it lowers the limit if the operating
+    /// system does not allow that many.
     #[arg(long, value_name = "N", default_value_t = ServerLimits::default().max_connections as u32,
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections: u32,
 
-    /// The same for connections from one address (IPv6: one /64 network) [default: 1000]
+    /// Maximum number of open connections from one IP address [default: 1000]
     ///
-    /// All programs of this host share a loopback address. By default it may have all connections.
+    /// For IPv6, a whole /64 network counts as one address. All local clients share the loopback address,
+    /// so it is limited only by --max-connections unless you set this option.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections_per_ip: Option<u32>,
 
-    /// Close a connection without a call for this time; before the first call, after 60 s
+    /// Close a connection that has been idle for this long
+    ///
+    /// A new connection is closed after at most 60 seconds if it has not made its first call.
     #[arg(long, value_name = "SECONDS", default_value_t = ServerLimits::default().idle_timeout.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     idle_timeout: u64,
 
-    /// Close a connection if a message takes longer to arrive, or a reply to be read
+    /// Close a connection if receiving one request or sending one reply takes longer than this
     #[arg(long, value_name = "SECONDS", default_value_t = ServerLimits::default().message_timeout.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     message_timeout: u64,
 
-    /// Close a connection on which a larger message arrives; set it equally on all nodes
+    /// Maximum size of an incoming message
+    ///
+    /// The node closes a connection that sends a larger message. Use the same value on all nodes.
     #[arg(long, value_name = "BYTES", default_value_t = ServerLimits::default().max_message as u64,
         value_parser = clap::value_parser!(u64).range(MIN_MESSAGE_SIZE..=ServerLimits::default().max_message as u64))]
     max_message_size: u64,
 }
 
 impl LimitOptions {
-    /// The largest message, in bytes.
+    /// Returns the maximum size of a message, in bytes.
     pub fn max_message(&self) -> usize {
         self.max_message_size as usize
     }
 
-    /// The limits of the node's server. Raises the process's soft limit of file descriptors if
-    /// that is needed, and reduces the connections if it is not possible.
+    /// Returns the limits for the node's server. Raises the soft limit on file descriptors if the connections
+    /// need more, and lowers the connection limit if that is not possible.
     pub(super) fn server_limits(&self) -> ServerLimits {
         let max_connections = available_connections(u64::from(self.max_connections)) as usize;
         let per_ip = self.max_connections_per_ip.map(|max| max as usize);
@@ -71,29 +79,29 @@ impl LimitOptions {
     }
 }
 
-/// How many of these connections the process has file descriptors for.
+/// Returns how many of the `wanted` connections the process has enough file descriptors for.
 fn available_connections(wanted: u64) -> u64 {
     let raised = raise_descriptors(descriptors_for(wanted))
-        .inspect_err(|e| warn!("the limit of file descriptors cannot be read or raised: {e}"));
+        .inspect_err(|e| warn!("cannot read or raise the limit on file descriptors: {e}"));
     let Ok(descriptors) = raised else {
         return wanted;
     };
     let available = wanted.min(connections_with(descriptors));
     if available < wanted {
         warn!(
-            "at most {available} connections are open at once, not {wanted}: the hard limit of \
-             this process is {descriptors} file descriptors"
+            "accepting at most {available} connections instead of {wanted}, because the hard limit of \
+             this process is {descriptors} file descriptors; raise it with `ulimit -n` to accept more"
         );
     }
     available
 }
 
-/// The descriptors that are needed for this many connections.
+/// Returns the number of file descriptors that this many connections need, including the reserve.
 fn descriptors_for(connections: u64) -> u64 {
     connections + connections / (RESERVE - 1) + RESERVE
 }
 
-/// The connections that are possible with this many descriptors.
+/// Returns the number of connections that this many file descriptors allow.
 fn connections_with(descriptors: u64) -> u64 {
     (descriptors - descriptors / RESERVE).max(1)
 }

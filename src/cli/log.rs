@@ -22,33 +22,33 @@ use crate::sys::Instant;
 /// The most lines that wait to be written.
 const MAX_LINES: usize = 1024;
 
-/// How long the end of the process is delayed to write the lines that wait.
+/// How long an exiting process waits for the queued lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause before the queue is looked at again.
+/// How often a flush checks whether the queue is empty.
 const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The queue of this process. Empty until logging starts.
 static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
-/// How the lines of a log are written.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum LogFormat {
-    /// Time, level and message.
+    /// Plain text with the time, the level and the message.
     Text,
-    /// A JSON object with `time`, `level` and `message`.
+    /// One JSON object per line, with the fields `time`, `level` and `message`.
     Json,
 }
 
-/// Starts logging. `RUST_LOG` overrides `level`. The lines of a text that `is_plain` have only the
-/// message.
+/// Starts logging. `RUST_LOG` overrides `level`. If `is_plain` is true, text lines contain only the message,
+/// without a timestamp or level.
 ///
-/// Colors are used if stderr is a terminal and `NO_COLOR` is unset. `RUST_LOG_STYLE` overrides.
+/// Colors are used if stderr is a terminal and `NO_COLOR` is unset. `RUST_LOG_STYLE` overrides this choice.
 pub(super) fn start(level: LevelFilter, format: LogFormat, is_plain: bool) {
     let mut builder = Builder::new();
     builder
         .filter_level(level)
-        // What the database does is of interest only when it fails.
+        // The storage engine's own log is only interesting when something goes wrong.
         .filter_module("fjall", LevelFilter::Warn)
         .filter_module("lsm_tree", LevelFilter::Warn)
         .write_style(default_style())
@@ -67,7 +67,7 @@ pub(super) fn start(level: LevelFilter, format: LogFormat, is_plain: bool) {
             writeln!(line, "{json}")
         }),
     };
-    // Without a thread for the queue, threads that log write to stderr themselves.
+    // If the writer thread cannot be started, each thread writes to stderr directly.
     if let Ok(writer) = QueueWriter::start(io::stderr()) {
         QUEUE.get_or_init(|| writer.queue.clone());
         builder.target(Target::Pipe(Box::new(writer)));
@@ -75,7 +75,7 @@ pub(super) fn start(level: LevelFilter, format: LogFormat, is_plain: bool) {
     builder.init();
 }
 
-/// Blocks until all lines are written, for a second at most. Call it before the process ends.
+/// Waits up to a second until all queued lines are written. Call it before the process exits.
 pub(super) fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.flush(FLUSH_TIMEOUT);
@@ -91,12 +91,12 @@ fn default_style() -> WriteStyle {
     }
 }
 
-/// How many lines wait, and how many were dropped.
+/// Counts the queued and the dropped lines.
 #[derive(Default)]
 struct Queue {
-    /// Lines in the queue, and the one that is being written.
+    /// The number of queued lines, including the line that is being written.
     waiting: AtomicUsize,
-    /// Lines dropped since this was last reported.
+    /// The number of lines dropped since the last warning about dropped lines.
     dropped: AtomicUsize,
 }
 
@@ -127,7 +127,7 @@ impl QueueWriter {
 
 impl Write for QueueWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // Counted first: the thread may write the line before this function returns.
+        // Count the line before sending it, because the writer thread may decrement the counter at once.
         self.queue.waiting.fetch_add(1, SeqCst);
         if self.lines.try_send(line.to_vec()).is_err() {
             self.queue.dropped.fetch_add(1, SeqCst);
@@ -142,7 +142,7 @@ impl Write for QueueWriter {
 }
 
 impl Queue {
-    /// Writes lines as they come, and how many were dropped.
+    /// Writes lines as they arrive. If lines were dropped, also writes a warning with their number.
     fn write_lines(&self, lines: &Receiver<Vec<u8>>, mut output: impl Write) {
         for line in lines {
             // Errors are ignored: there is no other place to report them.
@@ -157,7 +157,7 @@ impl Queue {
         }
     }
 
-    /// Blocks until no line waits, for `timeout` at most. Returns whether none does.
+    /// Waits up to `timeout` for the queue to become empty. Returns true if it did.
     fn flush(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         while self.waiting.load(SeqCst) > 0 {
@@ -234,7 +234,7 @@ mod tests {
 
         let lines = output.lines();
         let numbers: Vec<usize> = lines.iter().filter_map(|line| line.parse().ok()).collect();
-        // One more line has room when the thread takes the first one.
+        // The queue has room for one more line once the writer thread has taken the first.
         let written = numbers.len() - 1;
         assert!((MAX_LINES..=MAX_LINES + 1).contains(&written), "{written}");
         assert!(numbers[..MAX_LINES].iter().copied().eq(0..MAX_LINES));

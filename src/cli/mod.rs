@@ -1,6 +1,6 @@
-//! What the programs share: options, logging, signals, output and exit statuses.
+//! Code that all commands share: options, logging, signals, output and exit statuses.
 //!
-//! `-h` is `--host`, as in the original. Help is `--help` only.
+//! `-h` is short for `--host`, as it was in the Python program of 2009. Only `--help` prints the help.
 
 mod arguments;
 mod common;
@@ -41,56 +41,79 @@ pub(crate) use streams::open_file;
 pub use streams::{open, stdout};
 pub use watch::{View, watch};
 
-/// The exit statuses of a client program, for its `--help`.
-pub const STATUSES: &str =
-    "Exit status: 0 done, 2 wrong usage, 3 no peer, 4 the call failed or took too long.";
+/// Builds the last paragraph of a client command's `--help`. The first argument describes the statuses below 2.
+/// The second is appended to the description of status 4, and may describe higher statuses.
+macro_rules! client_statuses {
+    ($first:literal, $last:literal) => {
+        concat!(
+            "Exit status: ",
+            $first,
+            "; 2 if the arguments or the input are invalid; 3 if no suitable node can be reached; 4 if \
+             the operation failed or timed out",
+            $last,
+            "."
+        )
+    };
+}
+pub(crate) use client_statuses;
 
-/// The same of a program that reads or deletes keys.
-pub const KEY_STATUSES: &str = "Exit status: 0 done, 1 a key is missing, 2 wrong usage, 3 no peer, 4 the call failed or took \
-    too long.";
-
-/// The signals and exit statuses of a node program. The argument is added to what 4 means.
+/// Builds the last paragraphs of a node's `--help`. The argument is appended to the description of status 4.
 macro_rules! node_statuses {
     ($failed:literal) => {
         concat!(
-            "Signals: at SIGINT (ctrl-C), SIGTERM or SIGHUP the node leaves the network; at a second \
-             one, half a second later or more, the process exits immediately.\n\n\
-             Exit status: 0 left gracefully, 2 wrong usage or port in use, 3 no peer, 4 this host or \
-             process lacks a resource",
+            "Signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP make the node leave the cluster gracefully. A \
+             second signal, sent at least half a second later, makes the process exit immediately.\n\n\
+             Exit status: 0 if the node left gracefully; 2 if the arguments are invalid or the port is in \
+             use; 3 if no suitable peer can be reached; 4 if the host or the process ran out of a resource",
             $failed,
-            ", 130 exited at a second signal."
+            "; 130 if a second signal forced the exit."
         )
     };
 }
 
-/// The same of a program that makes conditional writes.
-pub const WRITE_STATUSES: &str = "Exit status: 0 done, 2 wrong usage, 3 no peer, 4 the call failed or \
-    took too long, 5 the key has another version than --if-version or --if-absent says.";
+/// The `--help` paragraph about the exit statuses of a client command.
+pub const STATUSES: &str = client_statuses!("0 on success", "");
 
-/// The same of a program that makes conditional deletions.
-pub const DELETE_STATUSES: &str = "Exit status: 0 done, 1 a key is missing, 2 wrong usage, 3 no \
-    peer, 4 the call failed or took too long, 5 the key has another version than --if-version says.";
+/// The `--help` paragraph about the exit statuses of a command that reads keys.
+pub const KEY_STATUSES: &str = client_statuses!("0 on success; 1 if a key does not exist", "");
 
-/// The signals and exit statuses of a node program, for its `--help`.
+/// The `--help` paragraph about the exit statuses of a command that makes conditional writes.
+pub const WRITE_STATUSES: &str = client_statuses!(
+    "0 on success",
+    " (the write may still take effect); 5 if the condition of --if-version or --if-absent was not met"
+);
+
+/// The `--help` paragraph about the exit statuses of a command that makes conditional deletions.
+pub const DELETE_STATUSES: &str = client_statuses!(
+    "0 on success; 1 if a key does not exist",
+    " (the deletion may still take effect); 5 if the condition of --if-version was not met"
+);
+
+/// The `--help` paragraph about the exit statuses of a command that writes many keys.
+pub(crate) const LOAD_STATUSES: &str =
+    client_statuses!("0 on success", " (some writes may still take effect)");
+
+/// The `--help` paragraphs about the signals and exit statuses of a node.
 pub const NODE_STATUSES: &str = node_statuses!("");
 
-/// The same of a store node.
+/// The `--help` paragraphs about the signals and exit statuses of a store node.
 pub const STORE_STATUSES: &str =
-    node_statuses!(", keys were not handed over, or the data directory cannot be used");
+    node_statuses!(", the node could not hand over its keys, or the data directory cannot be used");
 
-/// The exit status if the key is missing.
+/// The exit status if a key does not exist.
 const MISSING: u8 = 1;
 
-/// The exit status if a key has another version than the one that a write depends on.
+/// The exit status if a conditional write found a different version than it expected.
 const DIFFERS: u8 = 5;
 
 /// The exit status if a call failed.
 pub const FAILED: u8 = 4;
 
-/// Ports that a node tries, from 9900 upward, as the original's `location`.
+/// The number of ports that a node tries, from 9900 upward. The legacy `location` command tries as many.
 const PORTS: u16 = 40;
 
-/// Writes parts of an output to stdout. A closed pipe is not an error: then the result is false.
+/// Writes `parts` to stdout and flushes it. Returns false if the reader has closed the pipe, which is not
+/// an error.
 ///
 /// # Errors
 /// [`Error::Output`] if stdout is closed or cannot be written.
@@ -103,7 +126,7 @@ pub fn print_parts(parts: &[&[u8]]) -> Result<bool, Error> {
     }
 }
 
-/// Writes parts of an output to stdout. A closed pipe is not an error.
+/// Writes `parts` to stdout and flushes it. It is not an error if the reader has closed the pipe.
 ///
 /// # Errors
 /// As for [`print_parts`].
@@ -111,7 +134,7 @@ pub fn print(parts: &[&[u8]]) -> Result<(), Error> {
     print_parts(parts).map(drop)
 }
 
-/// Prints a status as JSON, or as text.
+/// Prints `json` if `is_json` is true, and `text` otherwise.
 ///
 /// # Errors
 /// As for [`print_parts`].
@@ -122,7 +145,8 @@ pub fn print_status(is_json: bool, json: &Value, text: &str) -> Result<(), Error
     }
 }
 
-/// The same result, but a closed pipe is not an error: its reader has read all that it wants.
+/// Turns a broken-pipe error into success, because a reader such as `head` closes the pipe once it has read
+/// enough. Returns any other result unchanged.
 pub fn until_closed(written: Result<(), Error>) -> Result<(), Error> {
     match written {
         Err(Error::Output(e)) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -130,23 +154,23 @@ pub fn until_closed(written: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-/// Reads a value to the end of the input.
+/// Reads the whole input as one value.
 ///
 /// # Errors
-/// [`Error::Io`] if it cannot be read; [`Error::Usage`] if it has more than `max` bytes.
+/// [`Error::Io`] if the input cannot be read; [`Error::Usage`] if it has more than `max` bytes.
 pub fn read_value(input: impl Read, max: usize) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let mut input = input.take(max as u64 + 1);
     input.read_to_end(&mut bytes).map_err(Error::Io)?;
     if bytes.len() > max {
         return Err(Error::Usage(format!(
-            "the input has more than {max} bytes, the maximum for a value"
+            "the input has more than {max} bytes, which is the maximum size of a value"
         )));
     }
     Ok(bytes)
 }
 
-/// The keys of the arguments, and then those of `--keys-from`.
+/// Returns the keys given as arguments, followed by the keys in the `--keys-from` file.
 pub(crate) fn keys(arguments: Vec<OsString>, file: Option<PathBuf>) -> Result<Vec<Vec<u8>>, Error> {
     let listed = file.map(|file| Keys::open(open_file(Some(&file))?, Escapes::Decoded));
     let given = arguments.into_iter().map(|key| Ok(key.into_vec()));
@@ -155,11 +179,11 @@ pub(crate) fn keys(arguments: Vec<OsString>, file: Option<PathBuf>) -> Result<Ve
         .collect()
 }
 
-/// Parses the options of a program, starts logging, runs the body of the program, and returns
-/// its exit status. `O` has [`NodeOptions`] or [`ClientOptions`].
+/// Parses the options of a command, starts logging, runs `body` and returns the exit status. The options `O`
+/// must include [`NodeOptions`] or [`ClientOptions`].
 ///
-/// A `quiet` program logs warnings and errors only, as plain sentences, unless `-v` or `RUST_LOG`
-/// says otherwise.
+/// A `quiet` command logs only warnings and errors, without a timestamp or level, unless `-v` or `RUST_LOG`
+/// asks for more.
 pub fn run<O: Parser, T: Termination>(
     quiet: bool,
     body: impl FnOnce(O) -> Result<T, Error>,
@@ -184,7 +208,7 @@ fn run_command<O: FromArgMatches, T: Termination>(
     let status = match done {
         Ok(status) => status,
         Err(e) => {
-            // A node that has answered was named rightly.
+            // If a node answered, its address was correct, so do not blame the variable that supplied it.
             let variable = match e {
                 Error::Remote(..) => String::new(),
                 _ => arguments::variable_in(&e.to_string(), &command, &matches),
@@ -197,13 +221,13 @@ fn run_command<O: FromArgMatches, T: Termination>(
     status
 }
 
-/// The whole program of a node with a service of its own: parses the options that all nodes have,
-/// starts logging, binds the first free port from 9900 on, joins or starts a network, serves, and
-/// leaves at a signal. Returns the exit status.
+/// Runs a node with a custom service, and can serve as the whole `main` function. It parses the standard node
+/// options, starts logging, binds the first free port from 9900 upward, and joins or starts a cluster. It then
+/// serves until a signal makes the node leave, and returns the exit status.
 ///
-/// `about` is the first line of `--help`, `service_type` the last of
-/// [`service_types`](crate::handler::BaseHandler::service_types). `handler` makes the handler of
-/// the node, and `processor` is the constructor of the generated processor. Blocks.
+/// `about` is the first line of `--help`. `service_type` is the last entry of the handler's
+/// [`service_types`](crate::handler::BaseHandler::service_types). `handler` creates the handler for
+/// the node, and `processor` is the constructor of the generated Thrift processor.
 pub fn run_service<H, P>(
     about: &'static str,
     service_type: &str,
@@ -224,21 +248,21 @@ where
         let mut bind = options.bind_options(PORTS)?;
         options.choose_route(&mut bind)?;
         let node = Node::bind(&bind, service_type)?;
-        let at_risk = || "the other nodes have to detect that this one is down".into();
+        let at_risk = || "the other nodes will have to detect that this node is down".into();
         end_node_on_signals(&node, at_risk);
         let peers = options.peers(&node);
         serve(handler(node), processor, &peers)
     })
 }
 
-/// The exit status of a program that read or deleted `key`. Logs an error if the key is missing.
+/// Returns the exit status of a command that read or deleted `key`. Logs an error if the key does not exist.
 pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
     if is_found {
         return ExitCode::SUCCESS;
     }
     let unseen = match key {
         [] => "that is empty",
-        b"-" => " (to read keys from stdin, give --keys-from -)",
+        b"-" => " (to read keys from stdin, use --keys-from -)",
         [b' ', ..] | [.., b' '] => " (the spaces around it are part of the key)",
         _ => "",
     };
@@ -246,7 +270,7 @@ pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
     ExitCode::from(MISSING)
 }
 
-/// The exit status of a program that wrote `key` on a condition. Logs an error if it did not.
+/// Returns the exit status of a conditional write to `key`. Logs an error if the condition was not met.
 pub fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
     let Conditional::Differs(version) = result else {
         return ExitCode::SUCCESS;
@@ -259,7 +283,7 @@ pub fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
     ExitCode::from(DIFFERS)
 }
 
-/// The exit status for an error.
+/// Returns the exit status for an error.
 pub fn status(error: &Error) -> ExitCode {
     ExitCode::from(match error {
         Error::BadLocation(_) | Error::Bind(..) | Error::Usage(_) => 2,

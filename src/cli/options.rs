@@ -1,4 +1,4 @@
-//! The command-line options that several programs have.
+//! The command-line options that several commands share.
 
 use std::mem::replace;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -27,84 +27,92 @@ use crate::store::handler::SERVICE;
 /// The service type of every location node.
 const LOCATOR: &str = "locator.Locator";
 
-/// A peer that is down is told within a second.
+/// Short enough that a command reports an unreachable peer within a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// How long a node, and a client, waits for a peer whose name does not resolve yet.
+/// How long a node and a client, respectively, wait for the host name of a peer to resolve.
 const NODE_NAME_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENT_NAME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The environment variable that names the peers.
 const PEERS: &str = "THRIFTY_PEER";
 
-/// The identity of a program: all three options, or none.
+/// The TLS options. Either all three are given or none.
 #[derive(Debug, Args)]
 pub struct TlsOptions {
-    /// Use TLS, and show this certificate to every peer (PEM)
+    /// Enable TLS and present this certificate (PEM) to every peer
     ///
-    /// Needs --tls-key and --tls-ca too. Peers must show a certificate of the same CA. Without
-    /// TLS nothing is encrypted, and anyone who can connect can call a node.
+    /// Requires --tls-key and --tls-ca. Every peer must present a certificate signed by the same CA.
+    /// Without TLS, traffic is not encrypted and anyone who can connect to a node can call it.
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_CERT")]
     tls_cert: Option<PathBuf>,
 
-    /// The private key of that certificate (PEM)
+    /// Private key (PEM) for the certificate in --tls-cert
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_KEY")]
     tls_key: Option<PathBuf>,
 
-    /// The certificate of the CA that signs all certificates of the network (PEM)
+    /// Certificate (PEM) of the CA that signs all certificates in the cluster
     ///
-    /// While a new CA replaces an old one, a file with the certificates of both.
+    /// While you migrate to a new CA, use a file that contains both the old and the new CA certificate.
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_CA")]
     tls_ca: Option<PathBuf>,
 }
 
-/// The options of programs that are nodes.
+/// The options of commands that run a node.
 #[derive(Debug, Args)]
 pub struct NodeOptions {
-    /// Join the network of this peer; of several (A,B:9901), of the first that answers
-    /// [default: a peer found on this host, if any]
+    /// Address of a node in the cluster to join [default: look for a node on this host]
     ///
-    /// Without a port it is 9900. All nodes can have the same list: a node ignores itself, and of
-    /// nodes that wait for each other the first one by address starts the network.
+    /// The port defaults to 9900. You can list several peers, as in A,B:9901, and the node joins through
+    /// the first peer that answers. All nodes can use the same list, because a node skips its own address.
+    /// If several new nodes are waiting for each other, the node whose address sorts first starts the
+    /// cluster.
     #[arg(short = 'h', long = "host", value_name = "PEER", value_delimiter = ',', env = PEERS, value_parser = peer)]
     peers: Vec<Location>,
 
-    /// Start a new network, without looking for a peer
+    /// Start a new cluster without looking for a peer
     #[arg(long)]
     bootstrap: bool,
 
-    /// Join no network but the one of this name; name the one that is started
+    /// Cluster name
     ///
-    /// By default a node joins any network, and gives the one that it starts a random name.
+    /// The node only joins a cluster with this name, and gives the name to a cluster that it starts.
+    /// Without this option, the node joins a cluster of any name, and a new cluster gets a random name.
     #[arg(long, value_name = "NAME", value_parser = network_name)]
     network: Option<String>,
 
-    /// Listen at this port; 0: the system chooses one [default: the first free one from 9900 on]
+    /// Port to listen on [default: the first free port from 9900 upward]
+    ///
+    /// Use 0 to let the operating system choose a port.
     #[arg(short, long, value_name = "PORT")]
     port: Option<u16>,
 
-    /// Advertise this address of this host to other nodes and clients
+    /// IP address at which other nodes and clients reach this node
     ///
-    /// By default the first non-loopback of: the local address on the route to the peer; the
-    /// address of the host name. Otherwise 127.0.0.1.
+    /// By default, the node advertises the local address that it uses to reach its peer. If there is no such
+    /// address or it is a loopback address, the node uses the address of its host name, and as a last
+    /// resort 127.0.0.1.
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
 
-    /// Listen at this address only; 0.0.0.0: at all [default: the advertised one and loopback]
+    /// Address to listen on [default: the advertised address and loopback]
+    ///
+    /// Use 0.0.0.0 for all interfaces.
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
 
-    /// Show the node at http://ADDRESS:PORT/; a port alone: at 127.0.0.1
+    /// Serve a status page, metrics and health checks over HTTP at this address
     ///
-    /// A page for browsers, /metrics for Prometheus, /livez, /readyz and /status.json. Nothing can
-    /// be changed there, but everyone who can connect can read it, unless there is TLS.
+    /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
+    /// (for Prometheus), /livez, /readyz and /status.json. All of them are read-only. Without TLS, anyone
+    /// who can connect can read them.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = http_address)]
     http: Option<SocketAddr>,
 
-    /// Say this about the node, for all members to see; repeat it for more
+    /// Attach a tag to this node, which all members can see (can be repeated)
     ///
-    /// At most 4 KiB in all. With `--tag zone=NAME` copies of a key go to nodes of distinct zones, as
-    /// far as there are any.
+    /// The tags of a node are limited to 4 KiB in total. The tag `zone=NAME` is special: a store places the
+    /// replicas of each key in different zones, as long as there are enough zones.
     #[arg(long = "tag", value_name = "NAME=VALUE")]
     tags: Vec<String>,
 
@@ -112,7 +120,7 @@ pub struct NodeOptions {
     #[arg(long, action = clap::ArgAction::HelpLong)]
     help: Option<bool>,
 
-    /// What the node accepts.
+    /// The limits on connections and messages.
     #[command(flatten, next_help_heading = "Limits")]
     pub limits: LimitOptions,
 
@@ -123,19 +131,17 @@ pub struct NodeOptions {
     tls: TlsOptions,
 }
 
-/// The options of programs that call a node.
+/// The options of commands that call a node.
 #[derive(Debug, Args)]
 pub struct ClientOptions {
-    /// Call this peer; of several (A,B:9901), the first that answers [default: one found on this
-    /// host]
+    /// Address of a node to connect to [default: look for a node on this host]
     ///
-    /// Without a port it is 9900. If the peer fails, the program goes on with another member.
+    /// The port defaults to 9900. You can list several nodes, as in A,B:9901, and the command uses the first
+    /// node that answers. If that node fails later, the command continues with another member of the cluster.
     #[arg(short = 'h', long = "host", value_name = "PEER", value_delimiter = ',', env = PEERS, value_parser = peer)]
     peers: Vec<Location>,
 
-    /// Exit with 4 if the program is not done after this time [default: no limit]
-    ///
-    /// A write may take effect nevertheless.
+    /// Give up and exit with status 4 after this many seconds [default: no limit]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: Option<u64>,
 
@@ -151,10 +157,10 @@ pub struct ClientOptions {
 }
 
 impl TlsOptions {
-    /// The identity, if the options or the environment give one.
+    /// Loads the TLS identity that the options or the environment specify. Returns `None` if TLS is not used.
     ///
     /// # Errors
-    /// [`Error::Usage`] if only some of the three are given, or a file is invalid.
+    /// [`Error::Usage`] if only some of the three options are given, or if a file is invalid.
     pub fn identity(&self) -> Result<Option<Identity>, Error> {
         match (&self.tls_cert, &self.tls_key, &self.tls_ca) {
             (None, None, None) => Ok(None),
@@ -162,8 +168,8 @@ impl TlsOptions {
                 Identity::load(certificate, key, authority).map(Some)
             }
             _ => Err(Error::Usage(
-                "TLS needs all three of --tls-cert, --tls-key and --tls-ca, or of THRIFTY_TLS_CERT, \
-                 THRIFTY_TLS_KEY and THRIFTY_TLS_CA: only some are given"
+                "TLS needs all three of --tls-cert, --tls-key and --tls-ca, but only some are set; you \
+                 can also set them with THRIFTY_TLS_CERT, THRIFTY_TLS_KEY and THRIFTY_TLS_CA"
                     .into(),
             )),
         }
@@ -171,15 +177,15 @@ impl TlsOptions {
 }
 
 impl NodeOptions {
-    /// Where the node listens: at the given port, or at the first free one of `ports`. Raises
-    /// the process's limit of file descriptors if the connections need more.
+    /// Returns the options for binding the node. Without `--port`, the node tries `ports` ports from 9900
+    /// upward. Also raises the process's limit on file descriptors if the connection limit requires it.
     ///
     /// # Errors
     /// As for [`TlsOptions::identity`]; or [`Error::Usage`] if options contradict each other.
     pub fn bind_options(&self, ports: u16) -> Result<BindOptions, Error> {
         let has_peers = !self.peers.is_empty() && !is_set(PEERS);
         if self.bootstrap && has_peers {
-            let message = "--bootstrap starts a network of its own: give no --host";
+            let message = "--bootstrap starts a new cluster, so it cannot be combined with --host";
             return Err(Error::Usage(message.into()));
         }
         let options = match self.port {
@@ -199,11 +205,12 @@ impl NodeOptions {
         })
     }
 
-    /// Lets the node advertise its address on the route to the first peer whose name resolves. Containers
-    /// get their names when they start, so that is waited for, unless the address is known otherwise.
+    /// Picks the first peer whose name resolves, so that the node advertises the local address that leads to
+    /// this peer. Waits for a name to resolve, because a container's name only exists once it has started.
+    /// Does nothing with `--bootstrap`, or if `--advertise` or `--bind` already determines the address.
     ///
     /// # Errors
-    /// [`Error::Unresolved`]: no name resolves within ten seconds.
+    /// [`Error::Unresolved`] if no name resolves within ten seconds.
     pub(crate) fn choose_route(&self, options: &mut BindOptions) -> Result<(), Error> {
         let address = self.advertise.or(self.bind);
         if !self.bootstrap && address.is_none_or(|ip| ip.is_unspecified()) {
@@ -232,14 +239,17 @@ impl NodeOptions {
         })
     }
 
-    /// The peers to join, as [`serve`](crate::handler::serve) takes them. With `--bootstrap` it is
-    /// the node itself. Otherwise, if members may know its address, the node is told to wait for
-    /// their calls before it starts a network.
+    /// Returns the peers to join, in the form that [`serve`](crate::handler::serve) takes. With `--bootstrap`,
+    /// the only peer is the node itself.
+    ///
+    /// Without `--bootstrap`, the members of an existing cluster may remember this node's address from before a
+    /// restart. If that is possible, this method makes the node wait for their calls before it starts a new
+    /// cluster.
     pub fn peers(&self, node: &Node) -> Vec<Location> {
         if self.bootstrap {
             return vec![node.location().clone()];
         }
-        // Without peers, members on this host are found by their ports.
+        // A loopback node without peers need not wait, because it finds local members by scanning ports.
         let is_local = node
             .location()
             .address()
@@ -252,12 +262,14 @@ impl NodeOptions {
     }
 }
 
-/// Reads a peer, which may lack its port.
+/// Parses the address of a peer. The port is optional.
 fn peer(text: &str) -> Result<Location, Error> {
     let text = text.trim();
     if text.is_empty() {
         return Err(Error::Usage(
-            "a peer is missing; put a list with spaces in quotes, as in -h 'A, B'".into(),
+            "the list of peers has an empty entry; if the list contains spaces, put it in quotes, as in \
+             -h 'A, B'"
+                .into(),
         ));
     }
     let bare = text
@@ -270,38 +282,41 @@ fn peer(text: &str) -> Result<Location, Error> {
     Ok(text.parse()?)
 }
 
-/// Reads where to listen: an address and a port, or a port.
+/// Parses the value of `--http`, which is either `ADDRESS:PORT` or just a port.
 fn http_address(text: &str) -> Result<SocketAddr, String> {
     let alone = text
         .parse()
         .map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
     let at = text.replace("localhost:", "127.0.0.1:");
     let parsed = alone.or_else(|_| at.parse());
-    parsed.map_err(|_| "give ADDRESS:PORT, with an IP address, or a port".into())
+    parsed.map_err(|_| "expected a port, or ADDRESS:PORT with an IP address".into())
 }
 
-/// Reads the name of a network.
+/// Validates a cluster name.
 fn network_name(text: &str) -> Result<String, String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=64).contains(&text.len()) && text.bytes().all(is_plain) {
         return Ok(text.to_owned());
     }
-    Err("a name has 1 to 64 letters, digits, dots, hyphens or underscores".into())
+    Err(
+        "a cluster name must consist of 1 to 64 letters, digits, dots, hyphens or underscores"
+            .into(),
+    )
 }
 
 impl ClientOptions {
-    /// A dialer with the identity of the program, if it has one, and a store node: the first of
-    /// the given peers that replies, or one found on this host.
+    /// Returns a dialer and the address of a store node. The node is the first of the given peers that replies,
+    /// or a node found on this host if no peers were given. The dialer uses TLS if it is configured.
     ///
     /// # Errors
-    /// [`Error::NoPeer`], [`Error::WrongNetwork`], or why the given peer cannot be called. As for
-    /// [`TlsOptions::identity`].
+    /// [`Error::NoPeer`], [`Error::WrongNetwork`], or the error from calling the first peer. Also the errors
+    /// of [`TlsOptions::identity`].
     pub fn store_peer(&self) -> Result<(Dialer, Location), Error> {
         let (dialer, mut nodes) = self.store_nodes()?;
         Ok((dialer, nodes.swap_remove(0)))
     }
 
-    /// The same, and after the peer all nodes on its ring.
+    /// Returns a dialer and all nodes on the store's ring. The first node is the peer that answered.
     ///
     /// # Errors
     /// As for [`store_peer`](ClientOptions::store_peer).
@@ -309,8 +324,8 @@ impl ClientOptions {
         self.nodes(SERVICE)
     }
 
-    /// As [`store_nodes`](ClientOptions::store_nodes), but of any network: of location nodes or
-    /// those with a service of their own.
+    /// Like [`store_nodes`](ClientOptions::store_nodes), but accepts any kind of cluster, including plain
+    /// location nodes and nodes with a custom service.
     ///
     /// # Errors
     /// As for [`store_peer`](ClientOptions::store_peer).
@@ -318,7 +333,7 @@ impl ClientOptions {
         self.nodes(LOCATOR)
     }
 
-    /// A dialer with the identity of the program, if it has one. Starts to count `--timeout`.
+    /// Returns a dialer, which uses TLS if it is configured. Also starts the `--timeout` timer.
     ///
     /// # Errors
     /// As for [`TlsOptions::identity`].
@@ -329,7 +344,8 @@ impl ClientOptions {
         Ok(Dialer::new(self.tls.identity()?))
     }
 
-    /// A peer with a service of this type, and after it all nodes on its ring.
+    /// Finds a peer that offers `service_type`. Returns a dialer, and that peer followed by the other nodes on
+    /// its ring.
     fn nodes(&self, service_type: &str) -> Result<(Dialer, Vec<Location>), Error> {
         let dialer = self.dialer()?;
         let found = match &self.peers[..] {
@@ -353,12 +369,13 @@ impl ClientOptions {
                     Err(e) => failure = failure.or(Some(e)),
                 }
             }
-            Err(failure.unwrap_or_else(|| Error::NoPeer("no peer was named".into())))
+            Err(failure
+                .unwrap_or_else(|| Error::NoPeer("no peer was specified; use --host".into())))
         })?;
         Ok((dialer, nodes))
     }
 
-    /// A client that calls one node of a store and, if that fails, another one.
+    /// Returns a client that calls one store node, and switches to another node if the first one fails.
     ///
     /// # Errors
     /// As for [`store_peer`](ClientOptions::store_peer).
@@ -367,10 +384,10 @@ impl ClientOptions {
         Ok(StoreClient::of(dialer, nodes))
     }
 
-    /// A client that calls the primary of each key.
+    /// Returns a client that sends each request directly to the primary of its key.
     ///
     /// # Errors
-    /// As for [`store`](ClientOptions::store), or the peer is a legacy node.
+    /// As for [`store`](ClientOptions::store). Also fails if the peer is a legacy node.
     pub fn ring(&self) -> Result<RingClient, Error> {
         let (dialer, peer) = self.store_peer()?;
         RingClient::of(dialer, &peer)

@@ -1,4 +1,4 @@
-//! Signals: the first one ends a node gracefully, the second one at once.
+//! Signal handling. The first signal makes a node leave gracefully, and the second makes it exit immediately.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -11,17 +11,18 @@ use crate::node::Node;
 use crate::shutdown::Shutdown;
 use crate::sys::Instant;
 
-/// A signal within this time after the first is the same one: `timeout` sends it to its child and to
-/// the group of that, and a terminal that is closed sends it twice.
+/// A signal that arrives within this time after the first is treated as a duplicate. The `timeout` command
+/// signals both its child and the child's process group, and a closing terminal also sends its signal twice.
 const REPEATED_AFTER: Duration = Duration::from_millis(500);
 
-/// Requests the shutdown at the first SIGINT (ctrl-C), SIGTERM or SIGHUP, and exits at the
-/// second, half a second later or more. `at_risk` returns what is then lost, for the log.
+/// Requests a graceful shutdown on the first SIGINT (Ctrl-C), SIGTERM or SIGHUP. A second signal, at least half
+/// a second later, makes the process exit immediately. `at_risk` describes for the log what such an exit loses.
 pub fn end_on_signals(shutdown: &Shutdown, at_risk: impl Fn() -> String + Send + 'static) {
     set_handler(leave_or_end(shutdown, at_risk));
 }
 
-/// [`end_on_signals`] for a node. Until it begins to join, it ends as [`end_while_starting`] says.
+/// Like [`end_on_signals`], but for a node. Until the node begins to join a cluster, a signal makes the process
+/// exit as described in [`end_while_starting`].
 pub(crate) fn end_node_on_signals(node: &Node, at_risk: impl Fn() -> String + Send + 'static) {
     let mut leave = leave_or_end(node.endpoint().shutdown(), at_risk);
     let node = node.clone();
@@ -31,26 +32,28 @@ pub(crate) fn end_node_on_signals(node: &Node, at_risk: impl Fn() -> String + Se
     });
 }
 
-/// Ends a node that starts with status 0 at SIGINT (ctrl-C), SIGTERM or SIGHUP, whatever it waits for:
-/// nobody knows it yet. Called first: process 1 of a container ignores signals without a handler.
+/// Makes a starting node exit with status 0 on SIGINT (Ctrl-C), SIGTERM or SIGHUP. This is safe at any point,
+/// because no other node knows it yet.
+///
+/// Call this function before anything else, because process 1 of a container ignores signals that have no handler.
 pub(crate) fn end_while_starting() {
     set_handler(end_at_start);
 }
 
 fn end_at_start() {
-    info!("ended before it had joined a network");
+    info!("this node was stopped before it had joined a cluster");
     end(0);
 }
 
-/// Ends a program that calls nodes at SIGINT (ctrl-C), SIGTERM or SIGHUP also as process 1 of a container.
-/// Any other process ends by the signal itself, as its shell expects.
+/// Makes a client command exit on SIGINT (Ctrl-C), SIGTERM or SIGHUP when it runs as process 1 of a container,
+/// which would otherwise ignore them. Any other process keeps the default action, as its shell expects.
 pub(crate) fn end_as_first_process() {
     if std::process::id() == 1 {
         set_handler(|| end(INTERRUPTED));
     }
 }
 
-/// What a node does at a signal.
+/// Returns the signal handler of a running node.
 fn leave_or_end(
     shutdown: &Shutdown,
     at_risk: impl Fn() -> String + Send + 'static,
@@ -60,30 +63,33 @@ fn leave_or_end(
     move || {
         let age = first.get_or_init(Instant::now).elapsed();
         if age >= REPEATED_AFTER {
-            error!("ended at once: {}", at_risk());
+            error!("exiting immediately: {}", at_risk());
             end(INTERRUPTED);
         }
         if !shutdown.is_requested() {
-            info!("leaving the network; repeat the signal to exit immediately");
+            info!("leaving the cluster; repeat the signal to exit immediately");
         }
         shutdown.request();
     }
 }
 
-/// Ends the program with status 0 at SIGINT (ctrl-C), SIGTERM or SIGHUP: it has nothing to finish.
+/// Makes the process exit with status 0 on SIGINT (Ctrl-C), SIGTERM or SIGHUP. Use it in commands that run until
+/// they are interrupted and have no work to finish.
 pub fn end_with_success() {
     set_handler(|| end(0));
 }
 
-/// Keeps SIGHUP from a process that was started with that signal ignored, as by `nohup`: the handler
-/// would take the place of that. Called before any thread is started: all take over what is blocked.
+/// Blocks SIGHUP if the process was started with that signal ignored, as `nohup` does. Otherwise installing our
+/// handler would undo the effect of `nohup`.
+///
+/// Call this function before starting any thread, because threads inherit the set of blocked signals.
 pub(super) fn keep_hangup_ignored() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
     let hangup = 1 << (Signal::SIGHUP as u32 - 1);
     if ignored.is_some_and(|signals| signals & hangup != 0) {
-        // It cannot fail with a valid signal.
+        // Blocking a valid signal cannot fail.
         let _ = SigSet::from(Signal::SIGHUP).thread_block();
     }
 }

@@ -1,8 +1,9 @@
-//! Stdin and stdout, and whether they were closed when the process started.
+//! Access to stdin and stdout that reports an error if they were closed when the process started.
 //!
-//! The standard library opens `/dev/null` in place of a closed one before `main`, so a value
-//! would be printed nowhere and read as empty without an error. A look before `main` tells; later
-//! nothing does, because many programs give their children that very file, open for both.
+//! Before `main` runs, the standard library replaces a closed stream with `/dev/null`. A command would then
+//! silently discard its output, or read an empty value. This module therefore checks the streams before the
+//! standard library does. A later check cannot work, because many parent processes deliberately pass
+//! `/dev/null`, opened for reading and writing in just the same way.
 
 use std::fs::File;
 use std::io::{self, Read, StdoutLock};
@@ -30,8 +31,8 @@ fn is_closed(stream: &impl AsFd) -> bool {
     is_polled && events.contains(PollFlags::POLLNVAL)
 }
 
-/// Opens a file to read, or stdin if there is no path or it is `-`. Returns its size if that is
-/// known.
+/// Opens a file for reading, or stdin if `path` is `None` or `-`. Returns the reader and, for a regular file,
+/// its size.
 ///
 /// # Errors
 /// [`Error::Usage`] if the file cannot be opened; [`Error::Io`] if stdin is closed.
@@ -41,7 +42,7 @@ pub fn open(path: Option<&Path>) -> Result<(Box<dyn Read>, Option<u64>), Error> 
     Ok((Box::new(file), found.is_file().then_some(found.len())))
 }
 
-/// [`open`] for a program that reads twice where it can.
+/// Like [`open`], but returns a [`File`], so that the caller can rewind a regular file and read it twice.
 pub(crate) fn open_file(path: Option<&Path>) -> Result<File, Error> {
     let Some(path) = path.filter(|path| path.as_os_str() != "-") else {
         check(&NO_STDIN, "stdin is closed").map_err(Error::Io)?;
@@ -54,10 +55,10 @@ pub(crate) fn open_file(path: Option<&Path>) -> Result<File, Error> {
     File::open(path).map_err(|e| Error::Usage(format!("cannot read {}: {e}", path.display())))
 }
 
-/// Stdout, if the process was started with one.
+/// Locks and returns stdout.
 ///
 /// # Errors
-/// [`Error::Output`] if it was closed.
+/// [`Error::Output`] if stdout was closed when the process started.
 pub fn stdout() -> Result<StdoutLock<'static>, Error> {
     check(&NO_STDOUT, "stdout is closed").map_err(Error::Output)?;
     Ok(io::stdout().lock())

@@ -1,6 +1,6 @@
-//! [`watch`]: shows something again and again, until `q` is pressed.
+//! [`watch`]: refreshes a status display every second, until the user presses `q`.
 //!
-//! On a terminal it is redrawn in place, on a screen of its own. Otherwise each look is one line.
+//! On a terminal, the display is redrawn in place on the alternate screen. Otherwise each refresh prints one line.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read};
@@ -17,38 +17,38 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::sys::Instant;
 
-/// The pause between two looks, in milliseconds.
+/// The pause between two refreshes, in milliseconds.
 const PAUSE: u16 = 1_000;
 
-/// The rates in the sparkline.
+/// The number of rates that the sparkline shows.
 const RATES: usize = 40;
 
-/// The last lines, which say most, are seen on a small terminal too.
+/// This many lines at the end are shown even on a small terminal, because they contain the summary.
 const LAST_LINES: usize = 4;
 
-/// Turns to a screen of its own, without the cursor, on which long lines are cut; and back.
+/// `ENTER` switches to the alternate screen, hides the cursor and turns off line wrapping. `LEAVE` reverts that.
 const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &[u8] = b"\x1b[?7h\x1b[?25h\x1b[?1049l";
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// What is seen at one look.
+/// The content of one refresh.
 pub struct View {
-    /// All of it, for a terminal.
+    /// The full text, which is shown on a terminal.
     pub text: String,
-    /// One line of it.
+    /// A one-line summary, which is printed when there is no terminal.
     pub line: String,
-    /// Calls so far, whose rate is shown, if they are known.
+    /// The total number of calls served so far, if known. The display shows how fast it grows.
     pub calls: Option<u64>,
 }
 
-/// The terminal, without echo and lines. When dropped, it is as it was.
+/// A guard that turns off the terminal's echo and line buffering, and restores them when it is dropped.
 struct Terminal {
     _undo: Undo,
 }
 
 impl Terminal {
-    /// None if stdin or stdout is no terminal.
+    /// Prepares the terminal. Returns `None` if stdin or stdout is not a terminal.
     fn open() -> Option<Terminal> {
         let stdin = io::stdin();
         if !stdin.is_terminal() || !io::stdout().is_terminal() {
@@ -56,13 +56,13 @@ impl Terminal {
         }
         let before = tcgetattr(&stdin).ok()?;
         let mut raw = before.clone();
-        // Without ISIG, ctrl-C is a byte too, so that the terminal is restored.
+        // Turning off ISIG delivers Ctrl-C as an ordinary byte, so that we can restore the terminal first.
         raw.local_flags &= !(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
-        // Otherwise writing blocks after ctrl-S, and the program cannot end.
+        // Turn off flow control. Otherwise Ctrl-S would block our writes, and the command could not exit.
         raw.input_flags &= !InputFlags::IXON;
         tcsetattr(&stdin, SetArg::TCSANOW, &raw).ok()?;
         let undo = undo_at_end(move || {
-            // Neither fails unless the terminal is gone.
+            // These calls only fail if the terminal is gone, and then there is nothing to restore.
             let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &before);
             let _ = print_parts(&[LEAVE]);
         });
@@ -70,7 +70,8 @@ impl Terminal {
         Some(Terminal { _undo: undo })
     }
 
-    /// Waits for the pause. Was `q` or ctrl-C pressed?
+    /// Waits for input until the next refresh. Returns true if the user pressed `q`, Ctrl-C or Ctrl-D, or if
+    /// stdin was closed.
     fn is_quit(&self) -> bool {
         let stdin = io::stdin();
         let mut polled = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
@@ -85,11 +86,11 @@ impl Terminal {
     }
 }
 
-/// Shows what `look` sees at a node, once a second, until `q` is pressed or nobody reads stdout any
-/// more. If the node cannot be reached, goes on with the next one.
+/// Calls `look` with a node once a second and displays the result, until the user presses `q` or the reader of
+/// stdout goes away. If the node cannot be reached, continues with the next node in `nodes`.
 ///
 /// # Errors
-/// Those of `look`; stdout cannot be written.
+/// Returns the errors of `look`, or an error if stdout cannot be written.
 pub fn watch(
     mut nodes: Vec<Location>,
     mut look: impl FnMut(&Location) -> Result<View, Error>,
@@ -119,9 +120,9 @@ pub fn watch(
         let rate = rate.unwrap_or_default();
         let shown = if terminal.is_some() {
             let spark = sparkline(rates.make_contiguous());
-            let text = format!("{}{rate} {spark}\nq ends", view.text);
+            let text = format!("{}{rate} {spark}\nPress q to quit", view.text);
             let rows = usize::from(Term::stdout().size().0);
-            // From the top; each line, and the screen, is cleared behind what is written.
+            // Draw from the top left corner, and clear the rest of each line and the rest of the screen.
             format!("\x1b[H{}\x1b[J", fitting(&text, rows).join("\x1b[K\r\n"))
         } else {
             format!("{}  {rate}\n", view.line)
@@ -135,8 +136,8 @@ pub fn watch(
     }
 }
 
-/// Runs `look`. While that takes longer than the pause, says once a second how old the last view is: in the last
-/// line of a terminal, or in the log.
+/// Runs `look`. If it is slow, reports once a second how old the displayed status is. The report goes to the last
+/// line of the terminal, or to the log if there is no terminal.
 fn telling_age(
     shown_at: Option<Instant>,
     is_terminal: bool,
@@ -154,7 +155,7 @@ fn telling_age(
                 let age = shown_at.elapsed().as_secs();
                 let note = format!("this status is {age} s old: waiting for an answer");
                 match is_terminal {
-                    // If this fails, so does the next view.
+                    // Ignore a write error here, because the next refresh will report it.
                     true => drop(print_parts(&[
                         b"\r\x1b[7m",
                         note.as_bytes(),
@@ -171,7 +172,7 @@ fn telling_age(
     })
 }
 
-/// The lines that fit on a screen: the first ones, and the last ones.
+/// Returns the lines of `text` that fit on the screen. If there are too many, lines in the middle are omitted.
 fn fitting(text: &str, rows: usize) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
     let last = lines.len().saturating_sub(LAST_LINES);
@@ -179,7 +180,7 @@ fn fitting(text: &str, rows: usize) -> Vec<&str> {
     lines
 }
 
-/// A bar for each rate, the largest one full.
+/// Draws one bar for each rate, scaled so that the largest rate has the full height.
 fn sparkline(rates: &[f64]) -> String {
     let largest = rates.iter().copied().fold(1.0, f64::max);
     let bar = |rate: &f64| BARS[(rate / largest * (BARS.len() - 1) as f64).round() as usize];
