@@ -1,4 +1,4 @@
-//! `location`: a location node without a service of its own.
+//! `location`: runs a node that only tracks the membership and locates keys.
 
 use std::process::ExitCode;
 

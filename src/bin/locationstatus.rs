@@ -1,4 +1,4 @@
-//! `locationstatus`: shows the members of a network, and whether they agree.
+//! `locationstatus`: shows the members of a cluster, and whether they agree on the membership.
 
 use std::process::ExitCode;
 

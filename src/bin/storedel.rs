@@ -1,4 +1,4 @@
-//! `storedel`: deletes one key.
+//! `storedel`: deletes keys.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `storedump`: writes all pairs of a store into a file, in the format of `storeload`.
+//! `storedump`: exports all key-value pairs of a store, in a format that `storeload` reads.
 
 use std::process::ExitCode;
 

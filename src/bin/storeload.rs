@@ -1,4 +1,4 @@
-//! `storeload`: writes the pairs of a file into a store.
+//! `storeload`: imports key-value pairs from a file into a store.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `storeserver`: a store node: a location node that also holds keys.
+//! `storeserver`: runs a store node, which is a location node that also holds keys.
 
 use std::process::ExitCode;
 

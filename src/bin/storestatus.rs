@@ -1,4 +1,4 @@
-//! `storestatus`: shows what the nodes of a store hold, and how far a rebalance is.
+//! `storestatus`: shows what the nodes of a store hold, and the progress of a rebalance.
 
 use std::process::ExitCode;
 

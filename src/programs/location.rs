@@ -1,4 +1,4 @@
-//! `location`: a location node without a service of its own.
+//! `location`: runs a node that only tracks the membership and locates keys.
 
 use std::process::ExitCode;
 
@@ -6,10 +6,10 @@ use crate::cli;
 use crate::handler::PlainLocator;
 use crate::locator::LocatorSyncProcessor;
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     cli::run_service(
-        "Runs a location node, which knows every node of its network and the owner of each key",
+        "Run a location node, which tracks the members of its cluster and the owner of each key",
         "locator.Locator",
         |node| PlainLocator { node },
         LocatorSyncProcessor::new,

@@ -1,4 +1,4 @@
-//! `locationstatus`: shows the members of a network, and whether they agree.
+//! `locationstatus`: shows the members of a cluster, and whether they agree on the membership.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -18,54 +18,60 @@ use clap::Parser;
 
 type Client = LocatorSyncClient<Input, Output>;
 
-/// A node that leaves says so within this time.
+/// A node that accepts a request to leave marks itself as having left within this time.
 const OBEYED_AFTER: Duration = Duration::from_secs(3);
 
-/// The pause between two looks at a node that leaves.
+/// The pause between two checks on a leaving node.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The exit statuses. 1 has a meaning of its own.
-const STATUSES: &str = "Exit status: 0 all members agree, 1 some disagree or do not answer, \
-    2 wrong usage, 3 no peer, 4 the call failed or took too long.";
+/// The `--help` paragraph about exit statuses.
+const STATUSES: &str = cli::client_statuses!(
+    "0 if all members agree; 1 if some members disagree or do not answer",
+    ""
+);
 
-/// Shows the members of a network of location or store nodes, and whether they agree
+/// Show the members of a cluster, and whether they agree on the membership
 ///
-/// For each member: its state, its incarnation and the age of that, its share of the ring, and
-/// whether its membership digest agrees with that of most others. If members differ, all are
-/// asked again for two seconds, because a change takes a moment to spread. The last line is a
-/// summary.
+/// The command works with location nodes and store nodes. For each member, the table shows its state, its
+/// incarnation number, the age of that incarnation, its share of the ring and its tags. The DIGEST column
+/// shows whether the member has the same member list as most others. The last line is a summary.
+///
+/// A membership change takes a moment to spread, so if the members disagree, the command keeps asking for
+/// up to two seconds before it reports the result.
 #[derive(Parser)]
 #[command(name = "locationstatus", version, disable_help_flag = true, after_help = STATUSES)]
 struct Options {
-    /// Print JSON instead of a table (src/guide/schema/locationstatus.json)
+    /// Print JSON instead of a table (schema: src/guide/schema/locationstatus.json)
     #[arg(long)]
     json: bool,
 
-    /// Print only the owner of this key (any bytes)
+    /// Print only the node that owns KEY
     #[arg(long, value_name = "KEY", conflicts_with = "json")]
     key: Option<OsString>,
 
-    /// Let this node leave the network, as ctrl-C does; return when it has ended
+    /// Ask the given node to leave the cluster gracefully, and wait until it has exited
     ///
-    /// Without TLS a node obeys only programs of its own host.
+    /// This has the same effect as pressing Ctrl-C on the node. Without TLS, a node only accepts the
+    /// request from its own host.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["json", "key", "watch"])]
     leave: Option<Location>,
 
-    /// Show it again and again; `q` ends
+    /// Refresh the table every second until you press `q`
     ///
-    /// Without a terminal, print the summary once a second.
+    /// Without a terminal, the command prints the summary line once a second.
     #[arg(long, conflicts_with_all = ["json", "key"])]
     watch: bool,
 
-    /// Print a line for each event that a node sees, until ctrl-C: a member has joined, left, is
-    /// suspected, has refuted that, is down or has restarted; keys have other owners
+    /// Print cluster events as they happen, until Ctrl-C
     ///
-    /// With --json an object in each line. If the node does not answer any more, another one is
-    /// followed.
+    /// An event is printed when a member joins, leaves, restarts, is suspected of having failed, refutes
+    /// that suspicion or is declared down, and when keys change owners. With --json, each event is one
+    /// JSON object on its own line. The events come from one node. If that node stops answering, the
+    /// command switches to another node.
     #[arg(long, conflicts_with_all = ["key", "leave", "watch"])]
     follow: bool,
 
-    /// With --follow, begin with so many of the events that the node has seen before
+    /// Number of past events that --follow prints first
     #[arg(long, value_name = "N", default_value_t = 10, requires = "follow")]
     last: u32,
 
@@ -73,7 +79,7 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         if let Some(node) = &options.leave {
@@ -88,7 +94,7 @@ pub fn main() -> ExitCode {
             cli::print(&[owner.name().as_bytes(), b"\n"])?;
             return Ok(ExitCode::SUCCESS);
         }
-        // Incarnations are in the network's time. An earlier release goes by the date.
+        // Incarnations are measured in cluster time. Older nodes do not report it, and use the wall clock.
         let time_at = |node: &Location| {
             let told = dialer.call(LocatorSyncClient::new, node, |peer| peer.network_time());
             told.ok()
@@ -132,7 +138,7 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// Asks a node to leave, and waits until its process has ended.
+/// Asks a node to leave, and waits until its process has exited.
 fn leave(dialer: &Dialer, node: &Location) -> Result<(), Error> {
     dialer.call(LocatorSyncClient::new, node, |node| node.die())?;
     let asked = Instant::now();
@@ -150,7 +156,8 @@ fn leave(dialer: &Dialer, node: &Location) -> Result<(), Error> {
             .map(|member| member.status)
             .any(|status| status == Some(Status::LEFT));
         if !has_left && asked.elapsed() > OBEYED_AFTER {
-            let why = "does not leave: without TLS a node obeys only programs of its own host";
+            let why = "ignored the request to leave: without TLS, a node only accepts this request from \
+                       its own host";
             return Err(Error::Usage(format!("{node} {why}")));
         }
         thread::sleep(PAUSE);

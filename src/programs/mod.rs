@@ -1,4 +1,5 @@
-//! The programs. Those of `src/bin` only call them, so that all of them are compiled once.
+//! The implementations of the commands. The binaries in `src/bin` only call into this module, so that the code of
+//! all commands is compiled once.
 
 pub mod locatekeys;
 pub mod location;
@@ -21,7 +22,8 @@ use clap::Parser;
 use crate::cli;
 use crate::error::Error;
 
-/// [`cli::run`] for a program that calls nodes. It ends at a signal also as process 1 of a container.
+/// Runs a client command with [`cli::run`], and makes sure that signals stop it even when it is process 1 of a
+/// container.
 fn run<O: Parser, T: Termination>(body: impl FnOnce(O) -> Result<T, Error>) -> ExitCode {
     cli::run(true, |options| {
         cli::end_as_first_process();

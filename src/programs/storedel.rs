@@ -18,45 +18,47 @@ use crate::error::Error;
 use crate::plural::counted;
 use crate::store::placement::Key;
 
-/// The keys that are listed at a time.
+/// The number of keys that are listed at a time.
 const PAGE: usize = 2_000_000;
 
-/// The keys that are deleted at a time: few enough for a busy host to answer in time.
+/// The number of keys that are deleted at a time. It is small enough for a busy host to answer in time.
 const BATCH: usize = 1_000;
 
-/// The most missing keys that are named.
+/// The maximum number of missing keys that are reported individually.
 const MAX_NAMED: usize = 20;
 
 const USAGE: &str = "storedel [OPTIONS] <KEY>...
        storedel [OPTIONS] --keys-from <FILE>  (--keys-from - reads stdin)
        storedel [OPTIONS] --prefix <PREFIX>";
 
-/// Deletes each KEY; returns when all their copies are deleted
+/// Delete keys, and wait until all replicas have applied the deletion
 ///
-/// If a key is missing, deletes the others, and exits with 1.
+/// If a key does not exist, the command still deletes the other keys, and then exits with status 1.
 #[derive(Parser)]
 #[command(name = "storedel", version, disable_help_flag = true, after_help = cli::DELETE_STATUSES)]
 #[command(override_usage = USAGE)]
 struct Options {
-    /// Delete only if the key has this version, which `storeget --json` prints
+    /// Delete the key only if it has this version (`storeget --json` prints the version)
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["keys_from", "prefix"])]
     if_version: Option<i64>,
 
-    /// Read keys from FILE too (`-`: stdin), one a line, as `storelist` prints them
+    /// Read additional keys from FILE, one per line, in the format that `storelist` prints
     ///
-    /// If a line is bad, nothing is deleted.
+    /// Use `-` for stdin. If any line is invalid, nothing is deleted.
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 
-    /// Delete all keys that start with PREFIX; asks first, and needs --yes without a terminal
+    /// Delete all keys that start with PREFIX
+    ///
+    /// The command asks for confirmation first. Without a terminal, you must also pass --yes.
     #[arg(long, conflicts_with_all = ["key", "keys_from"])]
     prefix: Option<OsString>,
 
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 
-    /// The keys; any bytes
+    /// Keys to delete, which may contain any bytes
     #[arg(required_unless_present_any = ["keys_from", "prefix"])]
     key: Vec<OsString>,
 
@@ -64,7 +66,7 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         if let ([key], None) = (&options.key[..], &options.keys_from) {
@@ -75,7 +77,9 @@ pub fn main() -> ExitCode {
             });
         }
         if options.if_version.is_some() {
-            return Err(Error::Usage("--if-version is for one key".into()));
+            return Err(Error::Usage(
+                "--if-version can only be used with one key".into(),
+            ));
         }
         let (client, deleted) = (options.client.ring()?, Arc::new(AtomicUsize::new(0)));
         let seen = deleted.clone();
@@ -101,7 +105,7 @@ fn delete_named(
     keys: &[Vec<u8>],
     deleted: &AtomicUsize,
 ) -> Result<ExitCode, Error> {
-    // A key that is named twice is not missing the second time.
+    // Remove duplicates. Otherwise a key that is listed twice would be reported as missing the second time.
     let keys = Vec::from_iter(BTreeSet::from_iter(keys.iter().map(Vec::as_slice)));
     let missing = delete(client, &keys, deleted)?;
     let mut status = ExitCode::SUCCESS;
@@ -135,7 +139,8 @@ fn delete_prefix(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks whether to delete so many keys. False if there are none; any answer but yes is an error.
+/// Asks the user to confirm the deletion of `count` keys. Returns false if there is nothing to delete. Any answer
+/// other than yes is an error.
 fn ask(count: u64, prefix: &[u8]) -> Result<bool, Error> {
     let keys = match prefix {
         [] => format!("the whole store, {}", counted(count, "key")),
@@ -147,7 +152,7 @@ fn ask(count: u64, prefix: &[u8]) -> Result<bool, Error> {
     };
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Error::Usage(format!(
-            "there is no terminal to ask on: give --yes to delete {keys}"
+            "cannot ask for confirmation without a terminal; use --yes to delete {keys}"
         )));
     }
     if count == 0 {
@@ -158,11 +163,11 @@ fn ask(count: u64, prefix: &[u8]) -> Result<bool, Error> {
     io::stdin().read_line(&mut answer).map_err(Error::Io)?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(true),
-        _ => Err(Error::Usage("deleted nothing".into())),
+        _ => Err(Error::Usage("cancelled; deleted nothing".into())),
     }
 }
 
-/// Deletes keys. Returns those that had no value.
+/// Deletes the keys in batches. Returns the keys that did not exist.
 fn delete<'a>(
     client: &RingClient,
     keys: &[&'a [u8]],

@@ -1,4 +1,4 @@
-//! `storedump`: writes all pairs of a store into a file, in the format of `storeload`.
+//! `storedump`: exports all key-value pairs of a store, in a format that `storeload` reads.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -15,27 +15,34 @@ use clap::{Parser, ValueEnum};
 use log::warn;
 use nix::errno::Errno;
 
-/// Writes all pairs of the store into FILE
+/// Export all key-value pairs of the store to a file or stdout
 ///
-/// By default each line is a key, a tab and a value, in the order of the keys on the ring. \t, \n, \r, \\ and
-/// \x with two hexadecimal digits are escapes. Nodes may join and leave meanwhile. A pair that is
-/// written or deleted meanwhile may be included or not.
+/// By default, each line contains a key, a tab and a value, and the lines are ordered by the position of
+/// the key on the ring. Special bytes are escaped as \t, \n, \r, \\, or \x followed by two hexadecimal
+/// digits.
+///
+/// Nodes may join and leave during the dump. The dump is not a snapshot: a pair that is written or deleted
+/// while the command runs may or may not be included.
 #[derive(Parser)]
 #[command(name = "storedump", version, disable_help_flag = true, after_help = cli::STATUSES)]
 struct Options {
-    /// The file; `-`: stdout [default: stdout]
+    /// File to write, or `-` for stdout [default: stdout]
     ///
-    /// It is replaced when the dump is complete. A dump that breaks off leaves it as it was, unless
-    /// no file can be created beside it: then it is written in place.
+    /// The dump goes to a temporary file in the same directory, which replaces FILE once it is complete.
+    /// A failed dump therefore leaves FILE unchanged. If the directory does not allow a temporary file,
+    /// FILE is overwritten directly.
     file: Option<PathBuf>,
 
-    /// The format; `storeload` reads all, and any bytes survive [default: tsv]
+    /// Output format [default: tsv]
+    ///
+    /// Every format preserves arbitrary bytes, and `storeload` reads all of them.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<DumpFormat>,
 
-    /// Add a last line with the number of pairs, and a first one that announces it
+    /// Add an end marker, so that `storeload` can detect a truncated file
     ///
-    /// Then `storeload` refuses the file if it was cut off.
+    /// The last line then contains the number of pairs, and the first line announces that such a line
+    /// will follow. `storeload` refuses the file if it has been cut off.
     #[arg(long)]
     end: bool,
 
@@ -43,7 +50,7 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let client = options.client.ring()?;
@@ -62,20 +69,21 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// TSV whatever the name of the file, with a warning if that suggests another format.
+/// Returns TSV, regardless of the file name. Logs a warning if the file extension suggests another format.
 fn default_format(file: Option<&Path>) -> DumpFormat {
     if let Some(ending) = file.and_then(|file| file.extension()?.to_str())
         && DumpFormat::from_str(ending, true).is_ok_and(|named| named != DumpFormat::Tsv)
     {
         warn!(
-            "writing TSV: the name of the file does not choose the format, --format {ending} does"
+            "writing TSV, because the file extension does not select the format; use --format {ending} \
+             to change it"
         );
     }
     DumpFormat::Tsv
 }
 
-/// Writes a file beside `path` and renames it when it is complete and on the disk: a dump that
-/// fails leaves the file of the last one. A device or a pipe is written as it is.
+/// Writes the dump to a temporary file next to `path`, syncs it to disk and renames it to `path`. A failed dump
+/// therefore leaves the previous dump intact. A device or a pipe is written directly.
 fn replace(
     path: &Path,
     dump: impl FnOnce(&mut dyn Write) -> Result<(), Error>,
@@ -84,7 +92,7 @@ fn replace(
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return dump(&mut OpenOptions::new().write(true).open(path).map_err(failed)?);
     }
-    // A link stays one.
+    // Resolve symbolic links, so that the rename replaces the target of a link and not the link itself.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let mut name = path.clone().into_os_string();
     name.push(format!(".{}.partial", std::process::id()));
@@ -92,7 +100,7 @@ fn replace(
         Err(e) if is_forbidden(&e) => {
             let mut file = File::create(&path).map_err(failed)?;
             warn!(
-                "writing {} in place, as no file can be created beside it: {e}",
+                "writing {} in place, because a temporary file cannot be created in its directory: {e}",
                 path.display()
             );
             dump(&mut file)?;
@@ -102,7 +110,7 @@ fn replace(
     };
     let partial = name.clone();
     let _undo = cli::undo_at_end(move || {
-        // After the end of the dump it has another name.
+        // After a successful dump the file has been renamed, so this call is expected to fail.
         let _ = fs::remove_file(partial);
     });
     if let Ok(last) = path.metadata() {
@@ -116,8 +124,8 @@ fn replace(
     }
 }
 
-/// Is the file a mount point, or may its directory not be changed? A full disk is no reason to give up the
-/// last dump.
+/// Returns true if the error means that the file is a mount point or that its directory cannot be modified. Only
+/// these errors justify overwriting the previous dump in place. A full disk does not.
 fn is_forbidden(error: &io::Error) -> bool {
     use Errno::{EACCES, EBUSY, EPERM, EROFS, EXDEV};
     let errno = error.raw_os_error().map(Errno::from_raw);

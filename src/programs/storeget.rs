@@ -13,31 +13,36 @@ use crate::sys::Instant;
 use clap::Parser;
 use serde_json::{Value, json};
 
-/// Prints the value of each KEY, one a line
+/// Print the value of each KEY on its own line
 ///
-/// For a key without a value, prints an empty line, and exits with 1 at the end.
+/// If a key does not exist, the command prints an empty line for it, continues with the other keys, and
+/// then exits with status 1.
 #[derive(Parser)]
 #[command(name = "storeget", version, disable_help_flag = true, after_help = cli::KEY_STATUSES)]
 struct Options {
-    /// Print only the bytes of the values, without newlines
+    /// Print the values exactly as they are stored, without adding newlines
     #[arg(long)]
     raw: bool,
 
-    /// Print one JSON object a line: `key`, `found`, `version` (0: no value),
-    /// `expires_at` (null: never), the bytes as `hex`, and `value` if they are text; `key_hex` if the key is not
-    /// (src/guide/schema/storeget.json)
+    /// Print one JSON object per key (schema: src/guide/schema/storeget.json)
+    ///
+    /// The fields are `key`, `found`, `version` (0 if the key does not exist), `expires_at` (null if the
+    /// value never expires), `hex` (the value in hexadecimal) and `value` (the value as a string, if it is
+    /// valid UTF-8). A key that is not valid UTF-8 is also given in hexadecimal as `key_hex`.
     #[arg(long, conflicts_with = "raw")]
     json: bool,
 
-    /// Tell on stderr where each key lies, who holds it, and how long the answer took
+    /// Print to stderr the position of each key on the ring, its replicas, and how long the read took
     #[arg(long)]
     trace: bool,
 
-    /// Read keys from FILE too (`-`: stdin), one a line, as `storelist` prints them
+    /// Read additional keys from FILE, one per line, in the format that `storelist` prints
+    ///
+    /// Use `-` for stdin.
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 
-    /// The keys; any bytes
+    /// Keys to read, which may contain any bytes
     #[arg(required_unless_present = "keys_from")]
     key: Vec<OsString>,
 
@@ -45,7 +50,7 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let traced = options.trace.then(|| options.client.store_peer());
@@ -73,7 +78,8 @@ pub fn main() -> ExitCode {
                 read.value.unwrap_or_default()
             };
             cli::print(&[&output, if options.raw { b"" } else { b"\n" }])?;
-            // After the line: another thread writes the log, so before it their order would vary.
+            // Log the error only after printing the line. Another thread writes the log, so logging first
+            // would make the order of the two lines unpredictable.
             if is_missing {
                 status = cli::status_of_key(key, false);
             }
@@ -82,11 +88,11 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// The JSON object of a pair. `hex` represents any bytes, `value` only text.
+/// Returns the JSON object for one key. `hex` can represent any value, while `value` is only set for UTF-8 text.
 fn json(key: &[u8], read: &Versioned) -> Value {
     let value = read.value.as_deref();
     let text = value.and_then(|bytes| std::str::from_utf8(bytes).ok());
-    // Text, because many programs read numbers of this size inexactly.
+    // The version is a string, because many JSON parsers lose precision on 64-bit numbers.
     let (found, version) = (value.is_some(), read.version.to_string());
     let mut object = json!({ "key": String::from_utf8_lossy(key), "found": found, "version": version,
         "expires_at": read.expires_at, "value": text, "hex": value.map(hex) });

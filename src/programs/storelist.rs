@@ -13,14 +13,14 @@ use crate::error::Error;
 use clap::Parser;
 use serde_json::json;
 
-/// The keys that are sorted in memory at a time.
+/// The maximum number of keys that are sorted in memory at a time.
 const MAX_KEYS: usize = 2_000_000;
 
-/// Prints the keys of the store that start with PREFIX, one a line, in the order of their bytes
+/// List the keys that start with PREFIX, one per line, in byte order
 ///
-/// They have the escapes of `storedump`. A key that has a value all the while is printed exactly
-/// once, although nodes join and leave. If a member does not answer, the program waits for two
-/// minutes, and then fails.
+/// Special bytes are escaped in the same way as by `storedump`. A key that exists for the whole duration of
+/// the command is printed exactly once, even if nodes join or leave. If a member does not answer, the
+/// command waits up to two minutes for it and then fails.
 #[derive(Parser)]
 #[command(name = "storelist", version, disable_help_flag = true, after_help = cli::STATUSES)]
 struct Options {
@@ -28,23 +28,24 @@ struct Options {
     #[arg(long, conflicts_with_all = ["long", "json"])]
     count: bool,
 
-    /// Print after each key the size of its value in bytes, and its version, after tabs
+    /// Also print the size of each value in bytes and its version, separated by tabs
     #[arg(long, conflicts_with = "json")]
     long: bool,
 
-    /// Print one JSON object a line: `key` (with the escapes), `bytes` and `version`
-    /// (src/guide/schema/storelist.json)
+    /// Print one JSON object per key (schema: src/guide/schema/storelist.json)
+    ///
+    /// The fields are `key` (escaped as in the normal output), `bytes` and `version`.
     #[arg(long)]
     json: bool,
 
-    /// What the keys start with; any bytes [default: all keys]
+    /// Prefix of the keys to list, which may contain any bytes [default: list all keys]
     prefix: Option<OsString>,
 
     #[command(flatten)]
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|mut options: Options| {
         let client = options.client.ring()?;

@@ -1,4 +1,4 @@
-//! `storeload`: writes the pairs of a file into a store.
+//! `storeload`: imports key-value pairs from a file into a store.
 
 mod options;
 
@@ -17,15 +17,16 @@ use crate::error::Error;
 use crate::plural::counted;
 use options::Options;
 
-/// The lines from which the format is found out: of a file, and of a pipe, whose writer may be slow.
+/// The number of lines that are sampled to detect the format. The sample of a pipe is smaller, because its
+/// writer may be slow.
 const FILE_SAMPLE: u64 = 2_000;
 const PIPE_SAMPLE: u64 = 100;
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let reading = options.reading()?;
-        // Starts to count `--timeout`, also for a check.
+        // Start the `--timeout` timer here, so that it also applies to `--check`.
         options.client.dialer()?;
         let client = (!options.check)
             .then(|| options.client.ring())
@@ -45,7 +46,7 @@ pub fn main() -> ExitCode {
             let mut checked = writes(Pairs::open(again, &reading, sampled)?);
             tell_format(&checked.pairs);
             total = Some(check(&mut checked, options.skip_bad)?.1);
-            // What is appended from now on has not been checked.
+            // Load only the part that was checked, in case the file is still growing.
             length = file.stream_position().map_err(Error::Io)? - start;
             file.seek(SeekFrom::Start(start)).map_err(Error::Io)?;
         }
@@ -59,7 +60,8 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// The level at which the format and the count are logged: of a dump, only with `-v`.
+/// Returns the level at which to log the format and the number of pairs. If the input looks like the output of
+/// `storedump`, these messages only appear with `-v`.
 fn level_of(pairs: &Pairs<'_>) -> Level {
     if pairs.is_like_dump() {
         Level::Info
@@ -68,13 +70,13 @@ fn level_of(pairs: &Pairs<'_>) -> Level {
     }
 }
 
-/// Says how the file is read.
+/// Logs the detected format and any warnings about it.
 fn tell_format(pairs: &Pairs<'_>) {
     log!(level_of(pairs), "reading {}", pairs.description);
     pairs.warnings.iter().for_each(|warning| warn!("{warning}"));
 }
 
-/// Reads to the end. Returns the number of writes and their bytes.
+/// Validates the whole input without storing anything. Returns the number of writes and their total size in bytes.
 fn check(writes: &mut Writes<'_>, allows_bad: bool) -> Result<(u64, u64), Error> {
     writes.skips_bad = true;
     let (mut count, mut size) = (0, 0);
@@ -94,7 +96,7 @@ fn check(writes: &mut Writes<'_>, allows_bad: bool) -> Result<(u64, u64), Error>
     Err(Error::Usage(format!("{why}; stored nothing")))
 }
 
-/// All of `--check`.
+/// Implements `--check`: prints the detected format and validates the input.
 fn report(writes: &mut Writes<'_>) -> Result<ExitCode, Error> {
     cli::print(&[writes.pairs.description.as_bytes(), b"\n"])?;
     writes
@@ -112,7 +114,7 @@ fn load(client: &RingClient, mut writes: Writes<'_>, progress: Arc<Progress>) ->
     let seen = progress.clone();
     let _interrupted = cli::say_if_interrupted(move || {
         let (stored, line) = (counted(seen.keys(), "pair"), seen.line());
-        format!("stored {stored}: all up to line {line}, and perhaps some of the next")
+        format!("stored {stored}: everything up to line {line}, and possibly some later lines")
     });
     let stored = progress.shown_while(|| store(client, &mut writes, &progress));
     writes.warn();

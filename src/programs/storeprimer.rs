@@ -12,15 +12,15 @@ const WORDS: [&str; 26] = [
     "Uniform", "Victor", "Whiskey", "X-ray", "Yankee", "Zulu",
 ];
 
-/// Writes the 26 letters A to Z with their words in the NATO alphabet
+/// Store sample data: the keys A to Z, each with its word from the NATO alphabet
 #[derive(Parser)]
-#[command(name = "storeprimer", version, disable_help_flag = true, after_help = cli::STATUSES)]
+#[command(name = "storeprimer", version, disable_help_flag = true, after_help = cli::LOAD_STATUSES)]
 struct Options {
     #[command(flatten)]
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let store = options.client.store()?;

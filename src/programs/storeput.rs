@@ -11,7 +11,7 @@ use crate::store::limits::MAX_VALUE;
 use clap::Parser;
 use jiff::{Span, SpanRelativeTo};
 
-/// Writes VALUE for KEY; returns when all copies are in place
+/// Store VALUE under KEY, and wait until all replicas have it
 #[derive(Parser)]
 #[command(name = "storeput", version, disable_help_flag = true, after_help = cli::WRITE_STATUSES)]
 struct Options {
@@ -19,23 +19,27 @@ struct Options {
     #[arg(long, conflicts_with = "value")]
     stdin: bool,
 
-    /// Write only if the key has this version, which `storeget --json` prints; 0: no value
+    /// Write only if the key has this version (`storeget --json` prints the version)
+    ///
+    /// Version 0 means that the key must not exist.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<i64>,
 
-    /// Write only if the key has no value
+    /// Write only if the key does not exist
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
 
-    /// Delete the value after this time, for example 90s, 10m, 1h30m or 7d
+    /// Make the key expire after this time, for example 90s, 10m, 1h30m or 7d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     ttl: Option<Duration>,
 
-    /// The key; any bytes
+    /// Key to write, which may contain any bytes
     key: OsString,
 
-    /// The value; any bytes, after `--` also the name of an option; @FILE: the bytes of FILE; @@: a
-    /// leading `@`
+    /// Value to store, which may contain any bytes
+    ///
+    /// Use @FILE to store the contents of a file. If the value itself starts with `@`, write `@@` instead.
+    /// If the value looks like one of the options, put `--` before it.
     #[arg(required_unless_present = "stdin", allow_hyphen_values = true)]
     value: Option<OsString>,
 
@@ -43,10 +47,10 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        // Before the value is read, which `--timeout` limits too.
+        // Connect first. This starts the `--timeout` timer, which must also cover reading the value.
         let store = options.client.store()?;
         let read = |file: &Path| cli::read_value(cli::open(Some(file))?.0, MAX_VALUE);
         let value = match options.value.map(OsString::into_vec) {
@@ -71,15 +75,15 @@ pub fn main() -> ExitCode {
 fn duration(text: &str) -> Result<Duration, String> {
     if text.parse::<u64>().is_ok() {
         return Err(format!(
-            "a time needs a unit, as in {text}s, {text}m, {text}h or {text}d"
+            "the duration needs a unit, as in {text}s, {text}m, {text}h or {text}d"
         ));
     }
     let span: Span = text
         .parse()
-        .or(Err("give a time such as 90s, 10m, 1h30m or 7d"))?;
+        .or(Err("expected a duration such as 90s, 10m, 1h30m or 7d"))?;
     let time = span.to_duration(SpanRelativeTo::days_are_24_hours());
     let time = time.or(Err(
-        "months and years differ in length: give days, as in 30d or 365d",
+        "months and years vary in length; use days instead, as in 30d or 365d",
     ))?;
-    Ok(time.try_into().or(Err("the time is negative"))?)
+    Ok(time.try_into().or(Err("the duration is negative"))?)
 }

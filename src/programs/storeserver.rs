@@ -1,4 +1,4 @@
-//! `storeserver`: a store node: a location node that also holds keys.
+//! `storeserver`: runs a store node, which is a location node that also holds keys.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,68 +16,73 @@ use crate::store::store::Store;
 use clap::Parser;
 use log::warn;
 
-/// Ports that are tried, from 9900 upward, as in the original.
+/// The number of ports that the node tries, from 9900 upward. The legacy `storeserver` tries as many.
 const PORTS: u16 = 25;
 
-/// Runs a store node, which holds its share of the keys and forwards calls for others
+/// Run a store node, which holds a share of the keys and forwards requests for all other keys
 ///
-/// When it leaves, it hands its keys over before it exits; if it cannot, it exits with 4.
+/// When the node leaves the cluster, it hands its keys over to other nodes before it exits. If the handover
+/// fails, it exits with status 4.
 #[derive(Parser)]
 #[command(name = "storeserver", version, disable_help_flag = true, after_help = cli::STORE_STATUSES)]
 struct Options {
-    /// Keep this many copies of each key [default: as the network; a new one: 3]
+    /// Number of replicas of each key [default: the cluster's setting, or 3 for a new cluster]
     ///
-    /// All nodes of a network keep the same number. With 1, each key is at the node where the
-    /// original has it.
+    /// All nodes in a cluster use the same number. With 1 replica, keys are placed on the same nodes as in
+    /// a cluster of legacy nodes (the Python program of 2009).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     replicas: Option<u16>,
 
-    /// In a split, go on at both sides, or stop where fewer than half of the members are
-    /// [default: as the network; a new one: continue]
+    /// Behavior during a network partition [default: the cluster's setting, or continue for a new cluster]
     ///
-    /// All nodes of a network do the same. With `stop`, nothing that was acknowledged is undone
-    /// after a split, and a side with half of the members or fewer refuses reads and writes.
+    /// With `continue`, every side of the partition keeps serving, and an acknowledged write can be
+    /// overwritten by the other side when the partition heals. With `stop`, only a side with a majority of
+    /// the members keeps serving, so a partition never causes an acknowledged write to be rolled back. A
+    /// side with exactly half of the members, or fewer, refuses reads and writes. All nodes in a cluster
+    /// use the same setting.
     #[arg(long, value_name = "WHAT", value_parser = ["continue", "stop"])]
     on_split: Option<String>,
 
-    /// Keep all keys in this directory too, so that they outlast a power cut
+    /// Also store the keys on disk in this directory, so that they survive a power failure
     ///
-    /// Each node has one of its own, which it creates if it is missing. A write is acknowledged when
-    /// it is on disk at all its owners. A node that is started again
-    /// with its directory is the same node, also at another address.
+    /// Each node needs its own directory, and creates it if necessary. A write is acknowledged once all of
+    /// its replicas have it on disk. A node that restarts with the same directory keeps its identity, even
+    /// if its address has changed.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 
-    /// When writes are synced to disk: before they are acknowledged, or every second
+    /// When to sync writes to disk
     ///
-    /// With `interval` a power cut may lose the last second.
+    /// With `always`, every write is synced before it is acknowledged. With `interval`, writes are synced
+    /// once a second, so a power failure can lose the writes of the last second.
     #[arg(long, value_name = "WHEN", value_parser = ["always", "interval"], default_value = "always",
         requires = "data")]
     sync: String,
 
-    /// When the whole network starts again, do not wait for members that are missing
+    /// Do not wait for missing members when the whole cluster restarts
     ///
-    /// For members whose disks are lost: start all others first. Keys that only the missing ones have
-    /// are missing then, and what is written meanwhile replaces what they have.
+    /// Use this option if some members have lost their disks, and start all remaining members first. Keys
+    /// that were stored only on the missing members will be absent. If those members return later, values
+    /// written in the meantime replace their old values.
     #[arg(long, requires = "data")]
     force_bootstrap: bool,
 
-    /// Refuse larger keys
+    /// Maximum size of a key
     #[arg(long, value_name = "BYTES", default_value_t = MAX_KEY as u32, help_heading = "Limits",
         value_parser = clap::value_parser!(u32).range(1..=MAX_KEY as i64))]
     max_key: u32,
 
-    /// Refuse larger values
+    /// Maximum size of a value
     ///
-    /// A value must also be 128 KiB smaller than --max-message-size.
+    /// A value must also be at least 128 KiB smaller than --max-message-size.
     #[arg(long, value_name = "BYTES", default_value_t = MAX_VALUE, help_heading = "Limits")]
     max_value: usize,
 
-    /// Refuse writes when keys and values use more memory [default: no limit]
+    /// Refuse writes once the keys and values on this node use more memory than this [default: no limit]
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     max_memory: Option<usize>,
 
-    /// For tests: wait this long before each page that is copied
+    /// Delay before each page of keys is copied to another node (for tests)
     #[cfg(feature = "testing")]
     #[arg(long, value_name = "MILLIS", default_value_t = 0, hide = true)]
     page_delay: u64,
@@ -86,12 +91,12 @@ struct Options {
     node: NodeOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     cli::run(false, |options: Options| run(&options, Directory::open))
 }
 
-/// The program in a simulator, with that command line. An `engine` takes the place of the database.
+/// Runs the command in the simulator with the given command line. If `engine` is given, it replaces the database.
 #[cfg(feature = "testing")]
 pub fn simulate(
     line: &str,
@@ -104,7 +109,7 @@ pub fn simulate(
     })
 }
 
-/// Runs the node until it has left.
+/// Runs the node until it has left the cluster.
 fn run(
     options: &Options,
     open: impl FnOnce(&Path, SyncMode, Option<&str>) -> Result<Directory, Error>,
@@ -123,7 +128,7 @@ fn run(
         bind.network = Some(id.to_owned());
     }
     match options.node.choose_route(&mut bind) {
-        // It knows the other members.
+        // A node with saved state can start anyway, because its directory lists the other members.
         Err(e) if is_recovered => warn!("{e}"),
         chosen => chosen?,
     }

@@ -1,4 +1,4 @@
-//! `storestatus`: shows what the nodes of a store hold, and how far a rebalance is.
+//! `storestatus`: shows what the nodes of a store hold, and the progress of a rebalance.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -14,49 +14,66 @@ use crate::status::store::StoreStatus;
 use crate::sys::Instant;
 use clap::Parser;
 
-/// The exit statuses. 1 has a meaning of its own.
-const STATUSES: &str = "Exit status: 0 settled with all copies, 1 not so (with --wait: there are fewer nodes \
-    than copies), 2 wrong usage, 3 no peer, 4 the call failed or took too long.";
+/// The `--help` paragraph about exit statuses.
+const STATUSES: &str = cli::client_statuses!(
+    "0 if the store is settled and fully replicated; 1 if it is not (with --wait, this means that the \
+     cluster has fewer nodes than replicas)",
+    ""
+);
 
-/// Shows what the nodes of a store hold, and how far a rebalance is
+/// Show what the nodes of a store hold, and the progress of a rebalance
 ///
-/// For each node: its state and the version of its program, the keys whose primary it is, all keys it holds and their bytes, its
-/// share of the ring, its open connections, and the calls it has served. A node that is
-/// `down` is shown until it is forgotten, after a day. A further line for each node that has closed
-/// connections: how many, by reason. The last line is the verdict: `settled`
-/// with the number of copies of each key and, where nodes have zones, in how many those are,
-/// `settled, but` with fewer copies than there are to be, `rebalancing` while keys are copied,
-/// `waiting` while the network starts again from its disks and lacks members, `degraded` if nodes do
-/// not answer, or `split` if members are out of reach that may be running.
+/// The table has one row per node. It shows the node's state and software version, the number of keys for
+/// which it is the primary, the number and size of all keys that it holds, its share of the ring, its open
+/// connections, and the number of calls that it has served. A node that is `down` stays in the table for a
+/// day. If a node has closed connections, a line below the table counts them by reason.
+///
+/// The last line summarizes the state of the store, and starts with one of the following.
+///
+/// `settled`: every key has all of its replicas. The line gives their number and, if the nodes have zones,
+/// the number of zones that they span.
+///
+/// `settled, but`: the cluster has too few nodes for the configured number of replicas.
+///
+/// `rebalancing`: keys are being copied between nodes.
+///
+/// `waiting`: the whole cluster is restarting from disk, and some members have not started yet.
+///
+/// `degraded`: some nodes do not answer.
+///
+/// `disk full`: some nodes refuse writes because they have run out of disk space.
+///
+/// `split`: some members are unreachable but may still be running, as in a network partition.
 #[derive(Parser)]
 #[command(name = "storestatus", version, disable_help_flag = true, after_help = STATUSES)]
 struct Options {
-    /// Print JSON instead of a table (src/guide/schema/storestatus.json)
+    /// Print JSON instead of a table (schema: src/guide/schema/storestatus.json)
     #[arg(long)]
     json: bool,
 
-    /// Wait until the store is settled with all copies, for --timeout at most
+    /// Wait until the store is settled and fully replicated, or until --timeout expires
     ///
-    /// If it has settled with fewer, because there are fewer nodes than copies, that is the end too:
-    /// with exit status 1, after it has been so for two seconds. For a restart of all nodes: restart
-    /// one, wait with `-h` and that node, go on with the next.
+    /// If the store has settled but has fewer nodes than replicas, the command waits two more seconds and
+    /// then exits with status 1. For a rolling restart, restart one node, run `storestatus --wait -h NODE`
+    /// against that node, and then continue with the next node.
     #[arg(long)]
     wait: bool,
 
-    /// Show it again and again, with the calls per second; `q` ends
+    /// Refresh the table every second, with the rate of calls, until you press `q`
     ///
-    /// Without a terminal, print the verdict once a second.
+    /// Without a terminal, the command prints the summary line once a second.
     #[arg(long, conflicts_with_all = ["json", "wait"])]
     watch: bool,
 
-    /// Show where KEY lies and what each owner holds of it, without reading its value
+    /// Show the position of KEY on the ring and the version on each replica, without reading the value
     #[arg(long, value_name = "KEY", conflicts_with_all = ["wait", "watch"])]
     explain: Option<OsString>,
 
-    /// Declare a member gone for good that is out of reach, at all nodes
+    /// Tell all nodes that an unreachable member is permanently gone
     ///
-    /// Its host has lost power or was taken away, and never returns with what it held. Until then
-    /// it counts as the other side of a split.
+    /// Use this option only if the member will never return with its data, for example because its host
+    /// was removed. Until you do, the cluster assumes that the member may still be running on the other
+    /// side of a network partition.
     #[arg(long, value_name = "HOST:PORT")]
     declare_gone: Option<Location>,
 
@@ -64,19 +81,20 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The pause between two looks at a store that is not settled.
+/// The pause between two checks on a store that is not settled.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A store that has lacked nodes for this time does not wait for one that is just starting.
+/// How long `--wait` keeps waiting when the store has too few nodes, in case another node is just starting.
 const LACKS_AFTER: Duration = Duration::from_secs(2);
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         if let Some(gone) = &options.declare_gone {
             let (dialer, peer) = options.client.store_peer()?;
             if StoreStatus::declare_gone(&dialer, &peer, gone)? == 0 {
-                let why = "is not out of reach: no node knows it as down and perhaps running";
+                let why = "is not out of reach: no node lists it as a member that is down but may still \
+                           be running, so there is nothing to declare";
                 return Err(Error::Usage(format!("{gone} {why}")));
             }
         }
@@ -90,7 +108,7 @@ pub fn main() -> ExitCode {
 }
 
 impl Options {
-    /// The status now or, with `--wait`, when nothing is left to wait for.
+    /// Returns the current status. With `--wait`, first waits until the store is settled.
     fn status(&self) -> Result<StoreStatus, Error> {
         let mut lacking_since = None;
         loop {
@@ -108,7 +126,7 @@ impl Options {
                     lacking_since = None;
                     status.verdict()
                 }
-                // Its name may be known only when it runs, for example that of a container.
+                // Keep waiting even if the peer's name does not resolve, since its container may not run yet.
                 Err(e) if self.wait && e.is_unreachable() => e.to_string(),
                 Err(e) => return Err(e),
             };
@@ -117,7 +135,7 @@ impl Options {
         }
     }
 
-    /// Watches the store, or explains a key.
+    /// Implements `--watch` and `--explain`.
     fn look(&self) -> Result<ExitCode, Error> {
         let (dialer, nodes) = self.client.store_nodes()?;
         if let Some(key) = &self.explain {

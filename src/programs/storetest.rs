@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use crate::cli::{self, ClientOptions};
 use clap::Parser;
 
-/// Reads the 26 letters A to Z and prints their values
+/// Read the keys A to Z, which storeprimer writes, and print their values
 ///
-/// For a key without a value, names it on stderr, prints `None received from expected LOCATION`
-/// with the owner of the key, and exits with 1 at the end.
+/// If a key does not exist, the command reports it on stderr and prints `None received from expected
+/// LOCATION`, where LOCATION is the owner of the key. It continues with the other keys, and then exits with
+/// status 1.
 #[derive(Parser)]
 #[command(name = "storetest", version, disable_help_flag = true, after_help = cli::KEY_STATUSES)]
 struct Options {
@@ -16,7 +17,7 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let store = options.client.store()?;

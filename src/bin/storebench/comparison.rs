@@ -1,8 +1,7 @@
-//! `Comparison`: how one contender did in relation to another one.
+//! `Comparison`: the results of one server relative to another.
 //!
-//! The two are compared round by round, since the runs of a round follow directly on each
-//! other, and the median of these ratios is what counts. A machine whose speed drifts, or
-//! that is busy with something else during one round, changes it little.
+//! Two servers are compared round by round, because the runs of one round happen back to back. The result is the
+//! median of these ratios, so it barely changes if the machine's speed drifts or if one round is disturbed.
 
 use std::fmt;
 
@@ -10,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::report::{FIGURES, Figure, Report};
 
-/// Which contenders are compared.
+/// The pairs of servers that are compared.
 const PAIRS: [(&str, &str); 8] = [
     ("store+idle", "store"),
     ("store", "echo"),
@@ -25,15 +24,15 @@ const PAIRS: [(&str, &str); 8] = [
 /// The figures that are compared: the rate, p50, p99, p99.9.
 const COMPARED: [Figure; 4] = [FIGURES[0], FIGURES[1], FIGURES[3], FIGURES[4]];
 
-/// One contender's figures, divided by those of another one.
+/// The figures of one server, divided by the figures of another.
 pub struct Comparison {
-    /// The names of the two: `one / other`.
+    /// The names of both servers, in the form `one / other`.
     pub name: String,
     ratios: [(&'static str, Spread); COMPARED.len()],
 }
 
 impl Comparison {
-    /// The comparisons of all pairs for which there are reports.
+    /// Returns a comparison for each pair of servers that were both measured.
     pub fn all(reports: &[Report]) -> Vec<Comparison> {
         let compare = |(one, other): &(&str, &str)| {
             let of = |name| reports.iter().filter(move |report| report.name == name);
@@ -48,7 +47,7 @@ impl Comparison {
         PAIRS.iter().filter_map(compare).collect()
     }
 
-    /// The ratios as a JSON object.
+    /// Returns the ratios as a JSON object.
     pub fn json(&self) -> Value {
         let ratio = |(figure, Spread { median, min, max }): &(&str, Spread)| {
             let spread = json!({"median": median, "min": min, "max": max});
@@ -66,7 +65,7 @@ impl fmt::Display for Comparison {
     }
 }
 
-/// The values of several rounds.
+/// The median, minimum and maximum of a figure over several rounds.
 #[derive(Debug)]
 pub struct Spread {
     pub median: f64,
@@ -75,7 +74,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// The median of an even number of values is the mean of the two in the middle. All
+    /// Summarizes the values. The median of an even number of values is the mean of the middle two. All fields
     /// are NaN if there are no values.
     pub fn of(mut values: Vec<f64>) -> Spread {
         values.sort_by(f64::total_cmp);
@@ -105,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// Reports of one call each, which took these times.
+    /// Builds one report per duration, each with a single call that took that long.
     fn reports(name: &str, millis: [u64; 3]) -> Vec<Report> {
         let report = |millis| {
             let mut report = Report::new(name);

@@ -12,11 +12,11 @@ use crate::keys::KeyBytes;
 /// How long a plain connection waits for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The outcome of a call: for how many of the keys it was answered.
+/// The result of a call: the number of keys that the server answered for.
 pub type Answer = Result<usize, Box<dyn std::error::Error>>;
 
-/// A client used by one thread. Each method makes one call and blocks for its reply. After
-/// an error the connection may be of no further use.
+/// A client used by one thread. Each method makes one call and waits for the reply. After an error, the
+/// connection may be unusable.
 pub trait Connection: Send {
     /// Reads the keys. Each must have a value of `value_size` bytes. A server may answer
     /// for the first few keys only.
@@ -25,17 +25,17 @@ pub trait Connection: Send {
     /// Writes `value` for each of the keys.
     fn write(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer;
 
-    /// Waits until the server has processed all writes, the last of which was of `key`,
-    /// where `write` itself does not wait.
+    /// Waits until the server has processed all writes. `key` is the key of the last write. Only connections
+    /// whose `write` does not wait for a reply need to implement this method.
     fn flush(&mut self, _key: &KeyBytes) -> Answer {
         Ok(0)
     }
 }
 
-/// A connection that was opened, or the reason why it was not.
+/// The result of opening a connection.
 pub type Opened = Result<Box<dyn Connection>, Error>;
 
-/// Opens a connection. All threads use it.
+/// A function that opens a connection. All threads share it.
 pub type Connect<'a> = dyn Fn() -> Opened + Sync + 'a;
 
 /// Connects to a server without TLS.
@@ -60,5 +60,5 @@ pub fn check_size(size: Option<usize>, expected: usize) -> Answer {
     if size == Some(expected) {
         return Ok(1);
     }
-    Err(format!("a value of {size:?} bytes instead of {expected}").into())
+    Err(format!("expected a value of {expected} bytes, but its size was {size:?}").into())
 }

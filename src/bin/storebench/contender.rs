@@ -1,5 +1,5 @@
-//! `Contender`: a server under test, and the connections to it. Contenders are measured in
-//! turn, so that a machine that slows down for a while slows down all of them.
+//! `Contender`: a server under test, and a way to connect to it. Contenders are measured in turn, so that a
+//! temporary slowdown of the machine affects all of them.
 
 use std::thread;
 use std::time::Duration;
@@ -11,24 +11,24 @@ use crate::report::Report;
 use crate::worker::{Worker, run};
 use crate::workload::{RunLength, Workload};
 
-/// The pause after idle connections were closed. A server needs it to end their threads,
-/// which would disturb the next measurement.
+/// The pause after closing idle connections. It gives the server time to stop their threads, which would
+/// otherwise disturb the next measurement.
 const CLOSE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A server under test.
 pub struct Contender<'a> {
-    /// Its name in the output.
+    /// The server's name in the output.
     pub name: &'static str,
-    /// Does it need to be loaded?
+    /// True if the keys must be written to the server before it is measured.
     pub keeps_keys: bool,
-    /// Connections that are open and idle while it is measured.
+    /// The number of idle connections to keep open during the measurement.
     pub idle_connections: usize,
-    /// Opens a connection to it.
+    /// Opens a connection to the server.
     pub connect: Box<Connect<'a>>,
 }
 
 impl<'a> Contender<'a> {
-    /// A server to which `connect` opens a connection.
+    /// Creates a contender that uses `connect` to open connections.
     pub fn new(
         name: &'static str,
         keeps_keys: bool,
@@ -56,7 +56,7 @@ impl<'a> Contender<'a> {
         Ok(run(&name, workers, RunLength::UNTIL_DONE))
     }
 
-    /// Makes random calls.
+    /// Measures one run of calls with random keys.
     ///
     /// # Errors
     /// The server cannot be reached.
@@ -129,7 +129,7 @@ mod tests {
             operations: 7,
             ..RunLength::UNTIL_DONE
         };
-        // Four and three of them, by calls of two.
+        // The workers get four and three operations. With two keys per call, each of them does four.
         let report = fake().measure(&workload("2"), length).unwrap();
         assert_eq!(report.keys, 8);
     }

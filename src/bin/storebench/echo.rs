@@ -1,9 +1,8 @@
-//! The baseline: a bare echo server, the fastest that this machine can be with as many
-//! threads, connections and bytes, without Thrift and without a store.
+//! The baseline: a bare echo server without Thrift and without a store. It shows the best result that this
+//! machine can reach with the same number of threads, connections and bytes.
 //!
-//! The server is a process of its own, as a store is: this program, started once more. It
-//! reads requests of a fixed size and writes replies of a fixed size, with one thread per
-//! connection.
+//! Like a store, the echo server runs in a separate process, which is a second instance of `storebench`. It reads
+//! fixed-size requests and writes fixed-size replies, with one thread per connection.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -16,10 +15,10 @@ use thrifty_p2p::location::Location;
 use crate::connection::{Answer, Connection, Opened, open};
 use crate::keys::KeyBytes;
 
-/// The only argument of a process that is to [`serve`].
+/// The argument that makes `storebench` run the echo server; see [`serve`].
 pub const SERVE: &str = "--serve-echo";
 
-/// Prints its port and serves until stdin ends.
+/// Prints the server's port, and serves until stdin is closed.
 ///
 /// # Errors
 /// No port is free, or there is no stdin.
@@ -34,7 +33,7 @@ pub fn serve() -> io::Result<()> {
     io::stdin().read_to_end(&mut Vec::new()).map(drop)
 }
 
-/// Serves a connection, which starts with the sizes of requests and replies.
+/// Serves one connection. The client first sends the size of its requests and the size of the replies.
 fn answer(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut sizes = [[0; 8]; 2];
@@ -46,7 +45,7 @@ fn answer(mut stream: TcpStream) -> io::Result<()> {
     }
 }
 
-/// An echo server in a process of its own, killed when this is dropped.
+/// An echo server in a child process, which is killed when this value is dropped.
 pub struct EchoServer {
     process: Child,
     location: Location,
@@ -89,8 +88,7 @@ impl Drop for EchoServer {
     }
 }
 
-/// A connection to an echo server, with a request and room for a reply. Reads and writes
-/// are the same to it.
+/// A connection to an echo server, with buffers for the request and the reply. It treats reads and writes alike.
 struct Echo(TcpStream, [Vec<u8>; 2]);
 
 impl Connection for Echo {

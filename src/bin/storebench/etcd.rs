@@ -1,8 +1,7 @@
-//! `Etcd`: a connection to a member of an etcd cluster. Reads are linearizable, as etcd's are
-//! unless a client asks for less.
+//! `Etcd`: a connection to a member of an etcd cluster. Reads are linearizable, which is etcd's default.
 //!
-//! Messages are in the format of Protocol Buffers: fields, each a tag and a value. The numbers of
-//! fields are those of etcd's `rpc.proto` and `kv.proto`.
+//! Messages are encoded as Protocol Buffers, in which each field is a tag followed by a value. The field numbers
+//! come from etcd's `rpc.proto` and `kv.proto`.
 
 mod grpc;
 
@@ -16,26 +15,26 @@ use crate::keys::KeyBytes;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// The fields of both requests.
+/// The field numbers in `Range` and `Put` requests.
 const KEY: u8 = 1;
 const VALUE: u8 = 2;
 
-/// The pairs in a reply to `Range`, and the value in a pair.
+/// The field numbers of the pairs in a `Range` reply, and of the value within a pair.
 const PAIRS: u8 = 2;
 const PAIR_VALUE: u8 = 5;
 
-/// The types of fields, in the low bits of a tag.
+/// The wire types, which are stored in the low bits of a tag.
 const VARINT: u8 = 0;
 const BYTES: u8 = 2;
 
-/// A connection to a member that uses no TLS.
+/// A plaintext connection to an etcd member.
 pub struct Etcd(GrpcConnection);
 
 impl Etcd {
-    /// Connects to a member, and asks it for a key to see that it answers.
+    /// Connects to a member, and reads one key to check that the member answers.
     ///
     /// # Errors
-    /// As for [`open`], or it is not a member of a cluster with a leader.
+    /// As for [`open`]. Also fails if the server is not a member of an etcd cluster that has a leader.
     pub fn connect(server: &Location) -> Opened {
         let mut connection = GrpcConnection::new(open(server)?);
         let answer = connection.call(RANGE, &field(KEY, b"sb/"));
@@ -48,7 +47,7 @@ impl Connection for Etcd {
     fn read(&mut self, keys: &[KeyBytes], value_size: usize) -> Answer {
         for key in keys {
             let reply = self.0.call(RANGE, &field(KEY, key))?;
-            // An empty value has no field.
+            // Protocol Buffers omit the field if the value is empty.
             let value = find(PAIRS, &reply).map(|pair| find(PAIR_VALUE, pair).unwrap_or_default());
             check_size(value.map(<[u8]>::len), value_size)?;
         }
@@ -64,7 +63,7 @@ impl Connection for Etcd {
     }
 }
 
-/// A field of bytes.
+/// Encodes a field that contains bytes.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     let mut field = vec![number << 3 | BYTES];
     let mut length = bytes.len();
@@ -77,7 +76,7 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     field
 }
 
-/// The bytes of the first field with this number.
+/// Returns the bytes of the first field with this number.
 fn find(number: u8, mut message: &[u8]) -> Option<&[u8]> {
     loop {
         let (&tag, rest) = message.split_first()?;
@@ -97,7 +96,7 @@ fn find(number: u8, mut message: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Reads a number of seven bits a byte, the lowest first.
+/// Reads a varint, which has seven bits per byte, least significant first.
 fn take_varint(message: &mut &[u8]) -> Option<usize> {
     let length = message.iter().position(|byte| byte & 0x80 == 0)? + 1;
     let (bytes, rest) = message.split_at(length);

@@ -6,16 +6,16 @@ use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::store::placement::Key;
 
-/// A key: a prefix that keeps it apart from keys of others, and nine digits.
+/// A benchmark key: the prefix `sb/`, which separates it from other users' keys, followed by nine digits.
 pub type KeyBytes = [u8; 12];
 
-/// Keys that are deleted by one call.
+/// The number of keys that one call deletes.
 const REMOVED_AT_ONCE: usize = 4096;
 
 /// The number of different keys with nine digits.
 pub const MAX_KEYS: usize = 1_000_000_000;
 
-/// The key with this number. Faster than `format!`: it is a part of each measured call.
+/// Returns the key with this number. It avoids `format!` for speed, because it runs inside every measured call.
 pub fn key(mut number: usize) -> KeyBytes {
     let mut key = *b"sb/000000000";
     for digit in key[3..].iter_mut().rev() {
@@ -38,11 +38,11 @@ pub fn remove(dialer: &Dialer, peer: &Location, keys: &[KeyBytes]) -> Result<(),
     Ok(())
 }
 
-/// The numbers of those of the first `count` keys that `peer` forwards: their primary is
+/// Returns the numbers of the keys, among the first `count`, that `peer` has to forward because their primary is
 /// another node.
 ///
 /// # Errors
-/// The peer cannot be called, or it forwards none of them.
+/// Fails if the peer cannot be called, or if it forwards none of the keys.
 pub fn forwarded(dialer: &Dialer, peer: &Location, count: usize) -> Result<Vec<usize>, Error> {
     let ring = RingClient::of(dialer.clone(), peer)?;
     if !ring.nodes().contains(peer) {
@@ -52,7 +52,10 @@ pub fn forwarded(dialer: &Dialer, peer: &Location, count: usize) -> Result<Vec<u
     let is_forwarded = |number: &usize| ring.primary(&key(*number)).as_ref() != Some(peer);
     let numbers: Vec<usize> = (0..count).filter(is_forwarded).collect();
     if numbers.is_empty() {
-        return Err(Error::Usage(format!("{peer} forwards no key")));
+        return Err(Error::Usage(format!(
+            "{peer} forwards no key, because it is the primary of all of them; add nodes or keys, or omit \
+             --forwarded-only"
+        )));
     }
     Ok(numbers)
 }

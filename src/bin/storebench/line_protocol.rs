@@ -1,5 +1,5 @@
-//! `LineConnection`: a connection to Redis or memcached. Their protocols have much in
-//! common: replies are lines, and values of a known length between them.
+//! `LineConnection`: a connection to Redis or memcached. One type serves both, because in both protocols a reply
+//! consists of text lines with values of a known length between them.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -13,14 +13,14 @@ use crate::keys::KeyBytes;
 /// Milliseconds after which Redis gives up a `WAIT`.
 const WAIT_TIMEOUT: usize = 1000;
 
-/// What a server speaks.
+/// The protocol of a server.
 #[derive(Debug, Clone, Copy)]
 pub enum Protocol {
-    /// Redis. All keys of a call are pipelined. After the writes of a call, it waits for so
-    /// many replicas.
+    /// Redis. The commands for all keys of a call are pipelined. After its writes, a call waits for `wait`
+    /// replicas.
     Redis { wait: usize },
-    /// memcached's classic text protocol. One `get` reads all keys of a call, pipelined
-    /// `set`s write them.
+    /// The classic text protocol of memcached. A call reads all its keys with one `get`, or writes them with
+    /// pipelined `set` commands.
     Memcached,
 }
 
@@ -34,23 +34,26 @@ impl LineConnection {
     /// Connects to a server.
     ///
     /// # Errors
-    /// As for [`open`], or Redis has too few replicas: every write would time out.
+    /// As for [`open`]. Also fails if Redis has too few replicas, because every write would then time out.
     pub fn connect(server: &Location, protocol: Protocol) -> Opened {
         let stream = BufReader::new(open(server)?);
         let mut connection = LineConnection { protocol, stream };
-        // No key is written: this is only the `WAIT`.
+        // Writing no keys sends only the `WAIT` command, which checks the number of replicas.
         if let Err(e) = connection.write(&[], b"") {
             return Err(Error::Usage(format!("{server}: {e}, see --redis-wait")));
         }
         Ok(Box::new(connection))
     }
 
-    /// Reads a line that must start like this. Returns the number at its end, or 0.
+    /// Reads a line that must begin with `start`. Returns the number at the end of the line, or 0 if there is none.
     fn line(&mut self, start: &str) -> Answer {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
         if !line.starts_with(start) {
-            return Err(format!("{line:?} instead of {start}").into());
+            return Err(format!(
+                "expected a reply that starts with {start}, but received {line:?}"
+            )
+            .into());
         }
         let number = line.trim_end().rsplit([' ', '$', ':']).next();
         Ok(number.and_then(|number| number.parse().ok()).unwrap_or(0))

@@ -1,5 +1,5 @@
-//! `storebench`: the load generator. It measures a store, and in turn with it a bare echo
-//! server, Redis, memcached and etcd, all by the same threads, keys and bookkeeping.
+//! `storebench`: the load generator. It measures a store and, optionally, a bare echo server, Redis, memcached and
+//! etcd. All servers are measured in turn with the same threads, keys and bookkeeping.
 
 mod comparison;
 mod connection;
@@ -52,7 +52,7 @@ fn bench(mut options: Options) -> Result<ExitCode, Error> {
         }
     };
     if let Err(e) = ctrlc::set_handler(on_signal) {
-        warn!("ctrl-C will end this process without a summary: {e}");
+        warn!("cannot install a signal handler, so Ctrl-C will exit without a summary: {e}");
     }
     if options.workload.forwarded_only {
         let forwarded = keys::forwarded(&dialer, &peer, options.workload.keys)?;
@@ -64,7 +64,7 @@ fn bench(mut options: Options) -> Result<ExitCode, Error> {
     let contenders = contenders(&options, &store, echo.as_ref());
     let output = Output::start(&options, &store)?;
     let measured = measure(&contenders, &options, &output);
-    // Also when a server to compare with does not answer.
+    // Delete the keys even if the measurement failed, for example because another server did not answer.
     let removed = match options.load_only || options.legacy {
         true => Ok(()),
         false => keys::remove(&dialer, &peer, &options.workload.all_keys()),
@@ -76,7 +76,7 @@ fn bench(mut options: Options) -> Result<ExitCode, Error> {
     Ok(ExitCode::from(if has_failed { cli::FAILED } else { 0 }))
 }
 
-/// The servers under test.
+/// Returns the servers to measure.
 fn contenders<'a>(
     options: &'a Options,
     store: &'a Store<'_>,

@@ -1,4 +1,4 @@
-//! The options of `storebench`, but for those of its [`Workload`].
+//! The options of `storebench`. The options that describe the load are in [`Workload`].
 
 use std::time::Duration;
 
@@ -8,83 +8,88 @@ use thrifty_p2p::location::Location;
 
 use crate::workload::{RunLength, Workload, from_1_to};
 
-/// A comparison, and the exit statuses.
+/// The end of `--help`: an example and the exit statuses.
 const AFTER_HELP: &str = "\
-To compare with etcd, start three nodes with --data and three members of etcd on the same disk (see \
-src/guide/performance.md), and measure reads, then writes:
+Example: to compare with etcd, start three nodes with --data and --on-split stop, and three etcd members \
+on the same disk (see src/guide/performance.md). Then measure reads with the first command and writes \
+with the second:
 
   storebench -h localhost:9900 --etcd localhost:2379 --rounds 5
   storebench -h localhost:9900 --etcd localhost:2379 --rounds 5 --read-ratio 0
 
-Exit status: 0 done, 2 wrong usage, 3 no peer, 4 a call failed or took too long, \
-    130 a second ctrl-C.";
+Exit status: 0 on success; 2 if the arguments are invalid; 3 if no suitable node can be reached; 4 if a \
+call failed or timed out; 130 if a second Ctrl-C forced the exit.";
 
-/// Generates load on a store and measures it
+/// Measure the throughput and latency of a store
 ///
-/// Each worker makes one call after another. All keys are written first, under names of their own,
-/// and deleted at the end. Prints the rate of operations and percentiles of the times of calls, for
-/// the store and for servers to compare it with; at ctrl-C those so far.
+/// The benchmark first writes its own keys, which start with `sb/`, and deletes them from the store at the
+/// end. Each worker makes one call at a time. The output shows the rate of operations and latency
+/// percentiles for the store and for any servers that you compare it with. Ctrl-C stops the benchmark and
+/// prints the results so far.
 #[derive(Parser)]
 #[command(name = env!("CARGO_BIN_NAME"), version, disable_help_flag = true, after_help = AFTER_HELP)]
 pub struct Options {
     #[command(flatten)]
     pub workload: Workload,
 
-    /// Measure for this time
+    /// Duration of each measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 5)]
     seconds: u64,
 
-    /// Measure until so many operations are done, instead of for some seconds
+    /// Measure a fixed number of operations instead of a fixed duration
     #[arg(long, value_name = "N", conflicts_with = "seconds")]
     operations: Option<u64>,
 
-    /// Make calls for this time before the measurement starts
+    /// Duration of the warm-up before each measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 1)]
     pub warm_up: u64,
 
-    /// Measure each contender so many times, in turn, and print medians
+    /// Measure each server N times, taking turns, and print the medians
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = from_1_to::<1000>)]
     pub rounds: usize,
 
-    /// How a call gets to the primary of its keys
+    /// How calls are routed to the primary of each key
     #[arg(long, value_enum, default_value_t = Routing::Proxy)]
     pub routing: Routing,
 
-    /// Call the original's unacknowledged methods, `get` and `put` (a node of the original
-    /// serves one connection at a time: use --connections 1)
+    /// Use the legacy methods `get` and `put`, which do not acknowledge writes
+    ///
+    /// A legacy node (the Python program of 2009) serves one connection at a time, so use --connections 1
+    /// when you measure one.
     #[arg(long, conflicts_with_all = ["batch", "routing"])]
     pub legacy: bool,
 
-    /// Write the keys, keep them, and stop
+    /// Only write the keys, and leave them in the store
     #[arg(long)]
     pub load_only: bool,
 
-    /// Measure the store also while so many other connections to it are open and idle
+    /// Also measure the store while N additional connections to it are open but idle
     #[arg(long, value_name = "N", conflicts_with = "routing")]
     pub idle_connections: Option<usize>,
 
-    /// Measure also a bare echo server, whose messages have the sizes of a read: the
-    /// fastest that this machine can be
+    /// Also measure a bare echo server, to show the best result that this machine can reach
+    ///
+    /// The echo server exchanges messages of the same size as a read from the store.
     #[arg(long)]
     pub baseline: bool,
 
-    /// Measure also this Redis server. The keys are written to its database
+    /// Also measure this Redis server (the benchmark writes its keys there)
     #[arg(long, value_name = "HOST:PORT")]
     pub redis: Option<Location>,
 
-    /// Let each write to Redis wait until so many replicas have it (0: do not wait)
+    /// Number of Redis replicas that each write waits for (0 means no waiting)
     #[arg(long, value_name = "N", default_value_t = 2, requires = "redis")]
     redis_wait: usize,
 
-    /// Measure also this memcached server. The keys are written to it
+    /// Also measure this memcached server (the benchmark writes its keys there)
     #[arg(long, value_name = "HOST:PORT")]
     pub memcached: Option<Location>,
 
-    /// Measure also this member of an etcd cluster, by linearizable reads. The keys are written to it
+    /// Also measure this etcd member, using linearizable reads (the benchmark writes its keys there)
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "batch")]
     pub etcd: Option<Location>,
 
-    /// Print one JSON object, at the end (src/guide/schema/storebench.json)
+    /// Print the results as one JSON object at the end (schema: src/guide/schema/storebench.json)
     #[arg(long)]
     pub json: bool,
 
@@ -92,19 +97,19 @@ pub struct Options {
     pub client: ClientOptions,
 }
 
-/// How a call gets to the primary of its keys.
+/// How calls are routed to the primary of each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Routing {
     /// All calls go to one node, which forwards them
     Proxy,
-    /// Each worker has a client that calls the primary of each key
+    /// Each worker has its own client, which calls the primary of each key directly
     Direct,
-    /// All workers share one such client, which batches what they call at the same time
+    /// All workers share one client, which calls the primaries directly and batches concurrent calls
     Shared,
 }
 
 impl Options {
-    /// Which part of each run is measured.
+    /// Returns the length of the warm-up and of the measurement in each run.
     pub fn length(&self) -> RunLength {
         let seconds = Duration::from_secs(self.seconds);
         RunLength {
@@ -114,8 +119,8 @@ impl Options {
         }
     }
 
-    /// How many replicas a write to Redis waits for. Where only reads are measured, Redis
-    /// needs no replicas.
+    /// Returns the number of replicas that a write to Redis waits for. This is 0 if only reads are measured, so
+    /// that Redis then needs no replicas.
     pub fn redis_wait(&self) -> usize {
         let has_writes = self.workload.read_ratio < 1.0;
         if has_writes { self.redis_wait } else { 0 }

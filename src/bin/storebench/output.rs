@@ -1,5 +1,5 @@
-//! `Output`: what is printed, as text or as JSON. It starts with the settings, so that the
-//! figures can be understood and reproduced.
+//! `Output`: prints the results as text or as JSON. The settings come first, so that readers can interpret and
+//! reproduce the figures.
 
 use serde_json::{Map, Value, json};
 use thrifty_p2p::cli;
@@ -31,12 +31,12 @@ impl Output {
             let text = value.as_str().map_or(value.to_string(), str::to_owned);
             output.line(&format!("{name}: {text}"))?;
         }
-        output.line("rates: keys a second; times: milliseconds")?;
+        output.line("rates are in keys per second, and times are in milliseconds")?;
         output.line(&Report::header())?;
         Ok(output)
     }
 
-    /// Prints a line of the text.
+    /// Prints one line of text. Does nothing in JSON mode.
     ///
     /// # Errors
     /// Stdout cannot be written to.
@@ -47,7 +47,7 @@ impl Output {
         cli::print(&[line.as_bytes(), b"\n"])
     }
 
-    /// Prints medians and comparisons, or all of the JSON.
+    /// Prints the medians and comparisons. In JSON mode, prints the whole result object.
     ///
     /// # Errors
     /// Stdout cannot be written to.
@@ -78,7 +78,7 @@ impl Output {
     }
 }
 
-/// What the figures depend on.
+/// Returns the settings that affect the figures.
 fn settings(options: &Options, store: &Store<'_>) -> Value {
     let workload = &options.workload;
     let ([read, write], [request, reply]) = (store.methods(), store.read_sizes());

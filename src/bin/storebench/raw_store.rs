@@ -1,8 +1,8 @@
-//! `RawStore`: `fetch` and `write` of a store, without the generated client.
+//! `RawStore`: calls a store's `fetch` and `write` methods without the generated Thrift client.
 //!
-//! The other contenders are called by plain reads and writes. With the generated client,
-//! the measurement would count the cost of that client as the store's. This connection
-//! knows only what a node sends today: strict binary messages, without unknown fields.
+//! The other servers are called with plain socket reads and writes. Using the generated client here would add its
+//! cost to the store's result. This connection only understands the exact replies that nodes send: strict binary
+//! messages without unknown fields.
 
 use std::io::{self, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -12,11 +12,11 @@ use thrifty_p2p::location::Location;
 use crate::connection::{Answer, Connection, Opened, open};
 use crate::keys::KeyBytes;
 
-/// The start of a message: the version, and that it is a call or a reply.
+/// The first bytes of a message, which give the protocol version and mark it as a call or a reply.
 const CALL: [u8; 4] = [0x80, 1, 0, 1];
 const REPLY: [u8; 4] = [0x80, 1, 0, 2];
 
-/// The sequence number of every message: there is one call at a time.
+/// The sequence number of every message. It can be constant, because only one call is in flight at a time.
 const SEQUENCE: [u8; 4] = [0; 4];
 
 /// The types of fields, and the end of a struct.
@@ -25,7 +25,7 @@ const STRING: u8 = 11;
 const STRUCT: u8 = 12;
 const STOP: u8 = 0;
 
-/// A connection to one node that uses no TLS.
+/// A plaintext connection to one node.
 pub struct RawStore(BufReader<TcpStream>);
 
 impl RawStore {
@@ -56,7 +56,7 @@ impl Connection for RawStore {
     }
 }
 
-/// A call whose arguments are strings.
+/// Encodes a call whose arguments are all strings.
 fn call(method: &str, arguments: &[&[u8]]) -> Vec<u8> {
     let length = |text: &[u8]| (text.len() as u32).to_be_bytes();
     let method = method.as_bytes();
@@ -88,16 +88,17 @@ fn read_written(reply: &mut impl Read) -> io::Result<()> {
     expect(reply, &[STOP])
 }
 
-/// The start of a reply.
+/// Returns the expected header of a reply to `method`.
 fn header(method: &str) -> Vec<u8> {
     [&REPLY[..], &[0, 0, 0, 5], method.as_bytes(), &SEQUENCE].concat()
 }
 
-/// Reads these bytes. Anything else is an error: another value, an exception.
+/// Reads exactly the `expected` bytes. Anything else, such as a different value or an exception, is an error.
 fn expect(reply: &mut impl Read, expected: &[u8]) -> io::Result<()> {
     let mut bytes = vec![0; expected.len()];
     reply.read_exact(&mut bytes)?;
-    let unexpected = || io::Error::new(io::ErrorKind::InvalidData, "refused, or not understood");
+    let message = "the node refused the call or sent an unexpected reply";
+    let unexpected = || io::Error::new(io::ErrorKind::InvalidData, message);
     (bytes == expected).then_some(()).ok_or_else(unexpected)
 }
 
@@ -108,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// Like a generated client's, but for the sequence number, which is 1 there.
+    /// The only difference is the sequence number, which is 1 in the generated client.
     #[test]
     fn calls_are_those_of_the_generated_client() {
         let (mut fetched, mut written) = (Vec::new(), Vec::new());

@@ -8,10 +8,10 @@ use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 use thrifty_p2p::plural::counted;
 
-/// Times are kept to better than one part in a hundred.
+/// The significant digits of the histogram. Two digits keep the error of a latency below one percent.
 const DIGITS: u8 = 2;
 
-/// A figure of a report: its name, and the decimals that are shown.
+/// One figure of a report: its name, the number of decimals to show, and the function that computes it.
 pub type Figure = (&'static str, usize, fn(&Report) -> f64);
 
 /// All figures of a report. Times are in milliseconds.
@@ -28,22 +28,22 @@ pub const FIGURES: [Figure; 10] = [
     ("seconds", 3, |report| report.elapsed.as_secs_f64()),
 ];
 
-/// The calls of a run, or of one worker in it.
+/// The measurements of a whole run, or of one worker in a run.
 pub struct Report {
-    /// The name of what was called.
+    /// The name of the server that was measured.
     pub name: String,
-    /// Nanoseconds of each answered call.
+    /// The latency of each successful call, in nanoseconds.
     times: Histogram<u64>,
-    /// Keys in answered calls.
+    /// The number of keys in successful calls.
     pub keys: u64,
-    /// Calls that failed.
+    /// The number of failed calls.
     pub failed: u64,
     /// The time from the first call to the last one.
     pub elapsed: Duration,
 }
 
 impl Report {
-    /// A report of no calls.
+    /// Creates an empty report.
     pub fn new(name: &str) -> Report {
         Report {
             name: name.to_owned(),
@@ -69,29 +69,29 @@ impl Report {
         self.failed += other.failed;
     }
 
-    /// Keys per second.
+    /// Returns the throughput in keys per second.
     pub fn rate(&self) -> f64 {
         self.keys as f64 / self.elapsed.as_secs_f64().max(f64::EPSILON)
     }
 
-    /// The milliseconds that this fraction of the calls, from 0 to 1, did not exceed.
+    /// Returns the latency in milliseconds at the quantile `fraction`, which is between 0 and 1.
     fn millis(&self, fraction: f64) -> f64 {
         self.times.value_at_quantile(fraction) as f64 / 1e6
     }
 
-    /// The line above all [`row`](Report::row)s.
+    /// Returns the column headings for the lines that [`row`](Report::row) produces.
     pub fn header() -> String {
         let names = FIGURES.map(|(name, ..)| format!("{name:>10}"));
         format!("{:15}{}", "run", names.concat())
     }
 
-    /// The report as one line.
+    /// Returns the report as one line of the table.
     pub fn row(&self) -> String {
         let cells = FIGURES.map(|(_, decimals, of)| format!("{:10.decimals$}", of(self)));
         format!("{:15}{}", self.name, cells.concat())
     }
 
-    /// The report as a JSON object.
+    /// Returns the report as a JSON object.
     pub fn json(&self) -> Value {
         let figures = FIGURES.map(|(name, _, of)| (name.to_owned(), json!(of(self))));
         let mut json = Map::from_iter(figures);
@@ -100,7 +100,7 @@ impl Report {
     }
 }
 
-/// The machine, and whether figures measured by this build are worth anything.
+/// Describes the machine, and adds a warning if this is a debug build.
 pub fn machine() -> String {
     let cores = counted(
         available_parallelism().map_or(0, |cores| cores.get()),

@@ -15,21 +15,21 @@ use crate::keys::KeyBytes;
 use crate::options::{Options, Routing};
 use crate::raw_store::RawStore;
 
-/// A store, and how it is called.
+/// The store under test, and the way in which the benchmark calls it.
 pub struct Store<'a> {
     options: &'a Options,
     dialer: Dialer,
-    /// The node that is called, or asked for the others.
+    /// The node that receives all calls or, with direct routing, supplies the list of nodes.
     pub peer: Location,
     /// The client that all workers share.
     shared: Option<Arc<RingClient>>,
 }
 
 impl Store<'_> {
-    /// The store that `peer` belongs to.
+    /// Prepares to measure the store that `peer` belongs to.
     ///
     /// # Errors
-    /// The client that is to be shared cannot call the peer.
+    /// With `--routing shared`, fails if the shared client cannot call the peer.
     pub fn new(options: &Options, dialer: Dialer, peer: Location) -> Result<Store<'_>, Error> {
         let is_shared = options.routing == Routing::Shared;
         let shared = is_shared.then(|| RingClient::of(dialer.clone(), &peer));
@@ -41,7 +41,7 @@ impl Store<'_> {
         })
     }
 
-    /// Opens a connection to the peer, or a client of all nodes.
+    /// Opens a connection to the peer or, depending on `--routing`, returns a client that calls all nodes.
     ///
     /// # Errors
     /// The peer cannot be called.
@@ -57,7 +57,7 @@ impl Store<'_> {
         })
     }
 
-    /// The methods that read and write.
+    /// Returns the names of the Thrift methods that are used for reading and for writing.
     pub fn methods(&self) -> [&'static str; 2] {
         match (self.options.legacy, self.options.workload.batch) {
             (true, _) => ["get", "put"],
@@ -66,12 +66,12 @@ impl Store<'_> {
         }
     }
 
-    /// The bytes of a read's request and of its reply, in Thrift's binary protocol.
+    /// Returns the sizes in bytes of a read request and of its reply, in Thrift's binary protocol.
     pub fn read_sizes(&self) -> [usize; 2] {
-        // Besides its name, a message has a header, the head of its one field, and an end.
+        // Besides the method name, a message has a header, one field header and a stop byte.
         let message = self.methods()[0].len() + 12 + 3 + 1;
-        // Strings and lists have a length, the elements of a list a type. What was found
-        // is a struct: a value and a version, both behind their heads, and an end.
+        // Strings and lists have a length prefix, and a list also has an element type. Each result is a
+        // struct with a value and a version, each preceded by a field header, and a stop byte.
         let key = 4 + size_of::<KeyBytes>();
         let value = 4 + self.options.workload.value_size;
         let found = 3 + value + 3 + 8 + 1;
@@ -115,7 +115,7 @@ impl Connection for Client {
     }
 }
 
-/// The original's methods, by which a write is not acknowledged.
+/// A connection that uses the legacy methods, which do not acknowledge writes.
 struct Legacy(Client);
 
 impl Connection for Legacy {
@@ -133,7 +133,7 @@ impl Connection for Legacy {
         Ok(keys.len())
     }
 
-    /// The reply to a `get` comes when all that was put before it has been processed.
+    /// Sends a `get`, because the node only answers it after processing all earlier `put` calls.
     fn flush(&mut self, key: &KeyBytes) -> Answer {
         Ok(self.0.get(key.to_vec())?.len())
     }

@@ -1,8 +1,7 @@
-//! `Worker`: the calls of one thread, by a workload that all contenders share. [`run()`] lets all
-//! workers call at the same time.
+//! `Worker`: makes the calls of one thread. [`run()`] runs all workers concurrently.
 //!
-//! The workers share the machine with the server, so the bookkeeping of a call is small: one look at
-//! the clock, one entry in a histogram.
+//! The workers share the machine with the server, so they do as little bookkeeping as possible. Each call reads
+//! the clock once and adds one entry to a histogram.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,12 +27,12 @@ pub struct Worker<'a> {
     random: Rng,
     value: Vec<u8>,
     keys: Vec<KeyBytes>,
-    /// Indexes of keys that are yet to be written once; `None` for random calls.
+    /// While loading, the indexes of the keys that remain to be written. `None` makes the worker use random keys.
     pub to_load: Option<Range<usize>>,
 }
 
 impl<'a> Worker<'a> {
-    /// A worker that makes random calls without end.
+    /// Creates a worker that makes calls with random keys indefinitely.
     ///
     /// # Errors
     /// The server cannot be reached.
@@ -55,8 +54,8 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Makes the next call and blocks until it is answered or has failed. `None` when no
-    /// call is left. After a failure, the next call uses a new connection.
+    /// Makes the next call and waits for its result. Returns `None` if there are no keys left to load. After a
+    /// failure, the next call uses a new connection.
     pub fn call(&mut self) -> Option<Answer> {
         self.choose_keys();
         if self.keys.is_empty() {
@@ -97,10 +96,10 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// All runs end at once, because of ctrl-C.
+/// Set by Ctrl-C to stop all runs immediately.
 pub static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
-/// Runs all workers to their end.
+/// Runs all workers until they finish, and returns their combined report.
 pub fn run(name: &str, workers: Vec<Worker<'_>>, length: RunLength) -> Report {
     let start = Instant::now() + length.warm_up;
     let count = workers.len() as u64;
@@ -119,7 +118,8 @@ pub fn run(name: &str, workers: Vec<Worker<'_>>, length: RunLength) -> Report {
     report
 }
 
-/// The calls of one worker, from `start` until `end` or until so many operations are done.
+/// Runs one worker until `end`, or until it has done `operations` operations. Calls before `start` are the warm-up
+/// and are not recorded.
 fn calls(mut worker: Worker<'_>, start: Instant, end: Instant, operations: u64) -> Report {
     let mut report = Report::new("");
     let mut before = Instant::now();

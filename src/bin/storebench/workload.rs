@@ -1,4 +1,4 @@
-//! `Workload`: what is called, the same for every contender, and for how long.
+//! `Workload` and `RunLength`: which calls the benchmark makes, and for how long.
 
 use std::time::Duration;
 
@@ -6,79 +6,81 @@ use clap::Args;
 
 use crate::keys::{KeyBytes, MAX_KEYS, key};
 
-/// What is called, the same for every contender.
+/// The calls that the benchmark makes. Every server gets the same workload.
 #[derive(Args)]
 pub struct Workload {
-    /// Workers, each with a connection and a thread
+    /// Number of workers, each with its own connection and thread
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = from_1_to::<10_000>)]
     pub connections: usize,
 
-    /// Number of keys that are read and written
+    /// Number of keys to read and write
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = from_1_to::<MAX_KEYS>)]
     pub keys: usize,
 
-    /// Of these keys, use only those that the peer forwards: their primary is another node
+    /// Use only the keys that the peer has to forward, because their primary is another node
     #[arg(long)]
     pub forwarded_only: bool,
 
-    /// Size of a value
+    /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 100)]
     pub value_size: usize,
 
-    /// Fraction of calls that read, from 0 (only writes) to 1 (only reads)
+    /// Fraction of calls that are reads, from 0 (only writes) to 1 (only reads)
     #[arg(long, value_name = "FRACTION", default_value_t = 1.0)]
     pub read_ratio: f64,
 
-    /// Keys per call. Rates count keys, times are those of calls
+    /// Number of keys per call
+    ///
+    /// Rates are reported in keys per second, while latencies are reported per call.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = from_1_to::<4096>)]
     pub batch: usize,
 
-    /// The numbers of the forwarded keys, if only these are used.
+    /// With `--forwarded-only`, the numbers of the keys that the peer forwards.
     #[arg(skip)]
     pub forwarded: Option<Vec<usize>>,
 }
 
 impl Workload {
-    /// How many keys are used.
+    /// Returns the number of keys that are used.
     pub fn key_count(&self) -> usize {
         self.forwarded.as_ref().map_or(self.keys, Vec::len)
     }
 
-    /// The key at this index.
+    /// Returns the key at this index.
     pub fn key(&self, index: usize) -> KeyBytes {
         key(self.forwarded.as_ref().map_or(index, |all| all[index]))
     }
 
-    /// All keys that are used.
+    /// Returns all keys that are used.
     pub fn all_keys(&self) -> Vec<KeyBytes> {
         (0..self.key_count()).map(|index| self.key(index)).collect()
     }
 }
 
-/// Reads a number of an option.
+/// Parses an option value that must be a number from 1 to `MAX`.
 pub fn from_1_to<const MAX: usize>(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(number) if (1..=MAX).contains(&number) => Ok(number),
-        _ => Err(format!("not a number from 1 to {MAX}")),
+        _ => Err(format!("expected a number from 1 to {MAX}")),
     }
 }
 
-/// Which part of a run is measured.
+/// The length of the warm-up and of the measured part of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct RunLength {
-    /// Calls at the start that are not measured.
+    /// The time at the start of the run during which calls are not measured.
     pub warm_up: Duration,
-    /// How long the measured part lasts at most.
+    /// The maximum duration of the measured part.
     pub time: Duration,
-    /// How many operations, by all workers together, end it before.
+    /// The measurement stops early once all workers together have done this many operations.
     pub operations: u64,
 }
 
 impl RunLength {
-    /// Longer than any run.
+    /// A duration that is longer than any run.
     pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
-    /// Until the workers have no call left.
+    /// A run that continues until the workers have no calls left.
     pub const UNTIL_DONE: RunLength = RunLength {
         warm_up: Duration::ZERO,
         time: RunLength::UNLIMITED,

@@ -1,4 +1,4 @@
-//! `Input`: the keys that `locatekeys` is given.
+//! `Input`: reads the keys for `locatekeys` from the arguments, a file or stdin.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
@@ -15,15 +15,19 @@ use crate::store::limits::MAX_KEY;
 
 #[derive(Args)]
 pub struct Input {
-    /// The keys (any bytes) [default: the lines of stdin]
+    /// Keys to locate, which may contain any bytes [default: read one key per line from stdin]
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
 
-    /// Read the keys from this file, one a line, without escapes; `-` is stdin
+    /// Read the keys from FILE, one per line
+    ///
+    /// Use `-` for stdin. Each line is taken literally, so backslashes have no special meaning.
     #[arg(long, value_name = "FILE", conflicts_with = "keys")]
     keys_from: Option<PathBuf>,
 
-    /// Keys end with a zero byte, in and out, as for `find -print0` and `xargs -0`
+    /// End each key with a zero byte instead of a newline, in both input and output
+    ///
+    /// Use this option with `find -print0` and `xargs -0`.
     #[arg(short = '0', long)]
     pub null: bool,
 }
@@ -39,14 +43,14 @@ impl Input {
                 .try_for_each(take);
         }
         if self.keys_from.is_none() && io::stdin().is_terminal() {
-            warn!("type keys, one a line; ctrl-D ends");
+            warn!("reading keys from the terminal, one per line; press Ctrl-D to finish");
         }
         let (input, _) = cli::open(self.keys_from.as_deref())?;
         if !self.null {
             return Keys::open(input, Escapes::Literal)?.try_for_each(|key| match key? {
-                key if key.contains(&0) => {
-                    Err(Error::Usage("the input has zero bytes: give --null".into()))
-                }
+                key if key.contains(&0) => Err(Error::Usage(
+                    "the input contains zero bytes; if they separate the keys, use --null".into(),
+                )),
                 key => take(key),
             });
         }
@@ -58,8 +62,9 @@ impl Input {
             }
             let has_end = key.pop_if(|last| *last == 0).is_some();
             if key.len() > MAX_KEY || !has_end && key.ends_with(b"\n") {
-                let why =
-                    format!("with --null a key has at most {MAX_KEY} bytes, and then a zero byte");
+                let why = format!(
+                    "with --null, each key must end with a zero byte and be at most {MAX_KEY} bytes long"
+                );
                 return Err(Error::Usage(why));
             }
             take(key)?;

@@ -1,4 +1,4 @@
-//! `Listing`: prints the keys of a share, and those that enter and leave it.
+//! `Listing`: prints the keys in a node's share and, with `--follow`, the keys that enter or leave that share.
 
 use std::io::{self, Write};
 use std::mem;
@@ -10,10 +10,10 @@ use crate::error::Error;
 use crate::hash_ring::point;
 use crate::location::Location;
 
-/// The most memory for keys that are followed, in bytes.
+/// The maximum memory, in bytes, that `--follow` uses to remember keys.
 const MAX_KEPT: usize = 1 << 30;
 
-/// What a kept key takes beside its bytes.
+/// The memory that a remembered key uses in addition to its own bytes.
 const OVERHEAD: usize = 48;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -27,7 +27,7 @@ pub struct Listing<W> {
     share: Share,
     format: Format,
     follows: bool,
-    /// If it follows, all keys with their points.
+    /// With `--follow`, every key read so far and its point on the ring.
     kept: Vec<(u32, Vec<u8>)>,
     kept_bytes: usize,
     output: W,
@@ -49,7 +49,7 @@ impl<W: Write> Listing<W> {
     pub fn add(&mut self, key: Vec<u8>) -> Result<(), Error> {
         if self.format == Format::Text(b'\n') && key.contains(&b'\n') {
             return Err(Error::Usage(
-                "a key has a newline: give --null or --json".into(),
+                "a key contains a newline; use --null or --json to print it".into(),
             ));
         }
         let point = point(&key);
@@ -59,14 +59,16 @@ impl<W: Write> Listing<W> {
         if self.follows {
             self.kept_bytes += key.len() + OVERHEAD;
             if self.kept_bytes > MAX_KEPT {
-                return Err(Error::Usage("--follow keeps at most 1 GiB of keys".into()));
+                return Err(Error::Usage(
+                    "too many keys: --follow can remember at most 1 GiB of keys".into(),
+                ));
             }
             self.kept.push((point, key));
         }
         Ok(())
     }
 
-    /// Prints the difference to a new share.
+    /// Switches to a new share and prints the keys that were gained. The JSON format also prints lost keys.
     pub fn change(&mut self, share: Share) -> Result<(), Error> {
         let (before, kept) = (
             mem::replace(&mut self.share, share),
@@ -88,7 +90,7 @@ impl<W: Write> Listing<W> {
         self.output.flush().map_err(Error::Output)
     }
 
-    /// Writes the line in one piece, so that a full buffer ends with a whole key.
+    /// Prints one key. The line is written in a single call, so that a buffer flush never splits a key.
     fn print(&mut self, point: u32, key: &[u8], change: &str) -> io::Result<()> {
         let owners = || Vec::from_iter(self.share.owners(point).map(Location::name));
         let line = match self.format {

@@ -1,4 +1,4 @@
-//! `Watcher`: the nodes on the ring, from one member or, when that fails, from another.
+//! `Watcher`: fetches the nodes on the ring from one member, and switches to another member if that one fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use crate::sys::{Instant, thread};
 
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 2_000);
 
-/// How long all nodes may fail: longer than one takes to restart or to join.
+/// How long to keep retrying while no node answers. This is longer than a node needs to restart or to join.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// The pause after all nodes have failed.
+/// The pause before retrying after every node has failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The nodes on the ring.
+/// The nodes on the ring, with their tags.
 pub type Members = BTreeMap<Location, Tags>;
 
 pub struct Watcher {
     dialer: Dialer,
-    /// At least one. The first has answered last.
+    /// The nodes to ask, starting with the node that answered most recently. Never empty.
     nodes: Vec<Location>,
-    /// The name of the network, once a node has told it.
+    /// The name of the cluster, once a node has reported it.
     network: Option<String>,
     members: Members,
 }
@@ -41,12 +41,12 @@ impl Watcher {
         }
     }
 
-    /// Those of the last look.
+    /// Returns the members that the last call to `look` found.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Asks for the members. Returns whether they have changed.
+    /// Fetches the current members. Returns true if they have changed.
     pub fn look(&mut self) -> Result<bool, Error> {
         let (deadline, mut failures) = (Instant::now() + PATIENCE, 0);
         let (node, members) = loop {
@@ -72,7 +72,8 @@ impl Watcher {
         Ok(std::mem::replace(&mut self.members, members) != self.members)
     }
 
-    /// The records have the tags, but do not tell the ring: a member that is down may still be on it.
+    /// Fetches the ring and the tags from one node. This takes two calls, because the membership records hold
+    /// the tags but do not determine the ring: a member that is down may still be on the ring.
     fn ask(&mut self, node: &Location) -> Result<Members, Error> {
         let (dialer, new) = (&self.dialer, LocatorSyncClient::new);
         let mut tags = Members::new();
@@ -80,10 +81,10 @@ impl Watcher {
             Err(e) if e.is_unknown_method() => (),
             reply => {
                 let gossip = Gossip::try_from(reply?).map_err(Error::NoPeer)?;
-                // A node that has restarted may be alone on its ring, where it owns every key.
+                // Do not trust a node that has just restarted. It may be alone on its ring and claim every key.
                 let is_other = |known: &str| !networks_fit(known, &gossip.network);
                 if gossip.joins.is_some() || self.network.as_deref().is_some_and(is_other) {
-                    return Err(Error::NoPeer(format!("{node} has not joined the network")));
+                    return Err(Error::NoPeer(format!("{node} has not joined the cluster")));
                 }
                 self.network = Some(gossip.network.to_string());
                 tags.extend(gossip.members.into_iter().map(|of| (of.location, of.tags)));

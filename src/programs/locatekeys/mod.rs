@@ -1,8 +1,8 @@
 //! `locatekeys`: prints the owner of each key, or the keys that one node owns.
 //!
-//! One thread reads keys into the `Listing`. The main thread flushes it, so that keys of a slow input
-//! come out in time, and tells it when the members have changed. One lock guards the listing with its
-//! output; no call is made under it.
+//! One thread reads keys and adds them to the `Listing`. The main thread flushes the listing regularly, so that
+//! output appears promptly even when the input is slow. It also updates the listing when the members change.
+//! A single lock guards the listing and its output, and no network call is made while that lock is held.
 
 mod input;
 mod listing;
@@ -27,21 +27,21 @@ use crate::cli::{self, ClientOptions};
 use crate::error::Error;
 use crate::sys::{Instant, Mutex, thread};
 
-/// How long output stays in its buffer, in milliseconds.
+/// The maximum time that output stays in the buffer, in milliseconds.
 const FLUSH_PAUSE: u8 = 20;
 
-/// The pause between two looks at the members.
+/// The pause between two checks for membership changes.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-const AFTER_HELP: &str = "Example, the same on every machine:\n  \
+const AFTER_HELP: &str = "Example: to spread files over several machines, run this command on each of them:\n  \
     find /data -name '*.gz' | locatekeys --mine --follow | xargs -d '\\n' -n1 -P4 process\n\n\
-    Exit status: 0 done, 2 wrong usage, 3 no peer, or no node for --mine, --of or --tag, 4 the call \
-    failed or took too long.";
+    Exit status: 0 on success; 2 if the arguments or the input are invalid; 3 if no suitable node can be \
+    reached, or no node matches --mine, --of or --tag; 4 if the operation failed or timed out.";
 
-/// Prints the owner of each key, or the keys that one node owns
+/// Print the owner of each key, or the keys that one node owns
 ///
-/// A line for each key: its owner, a tab, the key. A key is any name, such as that of a file. One node
-/// is asked for the members, and the owners are computed here.
+/// By default, each output line contains the owner, a tab and the key. A key can be any string, such as a
+/// file name. The command fetches the member list from one node and computes the owners locally.
 #[derive(Parser)]
 #[command(name = "locatekeys", version, disable_help_flag = true, after_help = AFTER_HELP)]
 struct Options {
@@ -51,19 +51,23 @@ struct Options {
     #[command(flatten)]
     selection: Selection,
 
-    /// With --mine or --of: go on until ctrl-C, and print each key that enters the share
+    /// Keep running until Ctrl-C, and print each key that the node takes over (requires --mine or --of)
     ///
-    /// Each key has an owner at every time, and the keys of a dead node move within seconds, also
-    /// those that it had finished. Two machines may work on one key: for a moment while their views
-    /// differ, and as long as the network is split. With --json, lost keys are printed too.
+    /// Every key always has an owner. When a node fails, its keys move to other nodes within seconds,
+    /// including the keys that it had already processed. Two machines can work on the same key for a
+    /// moment after a membership change, and for as long as a network partition lasts. With --json, the
+    /// command also prints the keys that the node loses.
     #[arg(long, requires = "whose")]
     follow: bool,
 
-    /// Wait until there are so many nodes (with --tag: that have it); a node alone owns every key
+    /// Wait until the cluster has at least N nodes
+    ///
+    /// Without this option, the first node to start is alone and owns every key. With --tag, only nodes
+    /// that have the tag are counted.
     #[arg(long, value_name = "N")]
     min_nodes: Option<usize>,
 
-    /// Print a JSON object in a line for each key (src/guide/schema/locatekeys.json)
+    /// Print one JSON object per key (schema: src/guide/schema/locatekeys.json)
     #[arg(long)]
     json: bool,
 
@@ -71,7 +75,7 @@ struct Options {
     client: ClientOptions,
 }
 
-/// The program.
+/// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options| cli::until_closed(locate(options)))
 }
@@ -112,7 +116,7 @@ fn locate(options: Options) -> Result<(), Error> {
             if watcher.look()? {
                 let share = options.selection.share(watcher.members())?;
                 if let Some(lack) = options.selection.lack(&share, watcher.members()) {
-                    warn!("no share for now: {lack}");
+                    warn!("no keys are assigned at the moment: {lack}");
                 }
                 listing.lock().change(share)?;
             }
@@ -122,7 +126,8 @@ fn locate(options: Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// With `--min-nodes` the nodes may be just starting, the peer too.
+/// Computes the initial share. With `--min-nodes`, retries until enough nodes are up, because the nodes and even
+/// the peer may still be starting.
 fn wait_for_share(options: &Options) -> Result<(Watcher, Share), Error> {
     let mut told = String::new();
     loop {
@@ -141,7 +146,8 @@ fn wait_for_share(options: &Options) -> Result<(Watcher, Share), Error> {
     }
 }
 
-/// [`Error::NoPeer`] if the nodes that the options ask for are not there.
+/// Makes one attempt to compute the share. Fails with [`Error::NoPeer`] if the cluster lacks the nodes that the
+/// options ask for.
 fn first_share(options: &Options) -> Result<(Watcher, Share), Error> {
     let (dialer, nodes) = options.client.location_nodes()?;
     let mut watcher = Watcher::new(dialer, nodes);
@@ -155,7 +161,7 @@ fn first_share(options: &Options) -> Result<(Watcher, Share), Error> {
     }
 }
 
-/// Waits until it is time to flush. False if nobody reads stdout any more.
+/// Waits until the next flush is due. Returns false if the reader of stdout has gone away.
 fn wait_while_read() -> bool {
     let stdout = io::stdout();
     let mut polled = [PollFd::new(stdout.as_fd(), PollFlags::empty())];

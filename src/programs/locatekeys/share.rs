@@ -1,4 +1,4 @@
-//! `Share`: which nodes own a key, and whether it is among the keys that were asked for.
+//! `Share`: computes the owners of a key, and decides whether the key belongs to the selected nodes.
 
 use std::net::{IpAddr, UdpSocket};
 use std::num::NonZeroUsize;
@@ -11,40 +11,43 @@ use crate::hash_ring::HashRing;
 use crate::location::Location;
 use crate::membership::Tags;
 
-/// The members that a message names.
+/// The maximum number of members that an error message lists.
 const NAMED: usize = 5;
 
 #[derive(Args)]
 pub struct Selection {
-    /// Print only the keys that a node of this host owns, without the owner
+    /// Print only the keys that a node on this host owns, and omit the owner column
     #[arg(long, group = "whose")]
     mine: bool,
 
-    /// The same for this node
+    /// Print only the keys that the given node owns, and omit the owner column
     #[arg(long, value_name = "HOST:PORT", group = "whose")]
     of: Option<Location>,
 
-    /// Give each key N owners, printed with commas, in the order in which they take over
+    /// Assign N owners to each key
     ///
-    /// With --mine or --of, a key is in the share of each of them.
+    /// The owners are separated by commas, in the order in which they would take over the key. With
+    /// --mine or --of, a key is printed if the selected node is any of its owners.
     #[arg(long, value_name = "N", default_value = "1")]
     copies: NonZeroUsize,
 
-    /// Spread the keys over the nodes that have this tag; if given several times, all of the tags
+    /// Assign keys only to nodes that have this tag
+    ///
+    /// If you repeat the option, a node must have all of the tags.
     #[arg(long = "tag", value_name = "NAME[=VALUE]")]
     tags: Vec<String>,
 }
 
 pub struct Share {
     ring: HashRing<Location>,
-    /// At most the nodes on the ring.
+    /// The number of owners per key. It never exceeds the number of nodes on the ring.
     copies: usize,
-    /// The members whose keys are asked for, also those without the tags. None: all keys.
+    /// The members that `--mine` or `--of` selects, even if they lack the tags. `None` selects all keys.
     own: Option<Vec<Location>>,
 }
 
 impl Selection {
-    /// The share among these members. Fails if the name of `--of` does not resolve.
+    /// Computes the selected share for these members. Fails if the host name in `--of` does not resolve.
     pub fn share(&self, members: &Members) -> Result<Share, Error> {
         let tagged = members.iter().filter(|(_, tags)| self.fits(tags));
         let ring: HashRing<Location> = tagged.map(|(node, _)| node.clone()).collect();
@@ -58,13 +61,13 @@ impl Selection {
         Ok(Share { ring, copies, own })
     }
 
-    /// Which node the options name that is not there.
+    /// Returns an explanation if no member matches the options, and `None` otherwise.
     pub fn lack(&self, share: &Share, members: &Members) -> Option<String> {
         let what = match (share.own.as_deref(), &self.of) {
             _ if members.is_empty() => return Some("the last node is leaving".into()),
-            (Some([]), Some(named)) => format!("{named} is no member"),
+            (Some([]), Some(named)) => format!("{named} is not a member of the cluster"),
             (Some([]), None) => {
-                "no member has an address of this host: start a node, or give --of".into()
+                "no member runs on this host; start a node here, or select a node with --of".into()
             }
             _ if share.ring.is_empty() => {
                 format!("no member has the tag {}", self.tags.join(" and "))
@@ -85,12 +88,12 @@ impl Selection {
 }
 
 impl Share {
-    /// The number of nodes that own keys.
+    /// Returns the number of nodes that own keys.
     pub fn nodes(&self) -> usize {
         self.ring.len()
     }
 
-    /// Are all keys asked for?
+    /// Returns true if all keys are selected, because neither `--mine` nor `--of` was given.
     pub fn is_whole(&self) -> bool {
         self.own.is_none()
     }
@@ -105,7 +108,8 @@ impl Share {
     }
 }
 
-/// The members at that address. A loopback address also stands for the one that this host advertises.
+/// Returns the members that the address `named` refers to. If a loopback address matches no member exactly, it
+/// refers to the members on this host that use the same port.
 fn meant_by(named: &Location, members: &Members) -> Result<Vec<Location>, Error> {
     let sockets = named
         .resolve()
@@ -124,7 +128,8 @@ fn meant_by(named: &Location, members: &Members) -> Result<Vec<Location>, Error>
     Ok(at_port.filter(is_outer).filter(is_local).cloned().collect())
 }
 
-/// Has it an address of this host? Some hosts bind any address, but have no route from it. No packet is sent.
+/// Returns true if the node's address belongs to this host. Binding alone would not prove that, because some
+/// hosts allow binding to any address. Connecting the UDP socket also checks for a route, and sends no packet.
 fn is_local(node: &&Location) -> bool {
     let socket = UdpSocket::bind((node.address(), 0));
     socket.is_ok_and(|socket| socket.connect((node.address(), node.port())).is_ok())

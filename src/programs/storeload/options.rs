@@ -12,48 +12,53 @@ use crate::error::Error;
 /// The heading of the options that describe the file.
 const FILE: &str = "File";
 
-/// Writes all pairs of FILE into the store; returns when they are in place
+/// Import key-value pairs from a file or stdin, and wait until they are stored
 ///
-/// Reads what `storedump` writes, plain TSV, CSV and JSON Lines, also gzipped, in UTF-8 or UTF-16, with any
-/// line ends. The format is found out; what is ambiguous is refused. The last line of a key wins.
+/// The command reads the output of `storedump`, plain TSV, CSV and JSON Lines. The input may be gzipped,
+/// may be encoded in UTF-8 or UTF-16, and may use any line endings. The format is detected automatically,
+/// and ambiguous input is refused. If a key appears more than once, its last line wins.
 ///
-/// A file is checked first: with a bad line nothing is stored, and the exit status is 2. Of a pipe, the lines
-/// before the bad one are stored.
+/// A regular file is validated first. If it contains an invalid line, nothing is stored and the command
+/// exits with status 2. A pipe can only be read once, so the lines before the invalid line are stored.
 #[derive(Parser)]
-#[command(name = "storeload", version, disable_help_flag = true, after_help = cli::STATUSES)]
+#[command(name = "storeload", version, disable_help_flag = true, after_help = cli::LOAD_STATUSES)]
 pub(super) struct Options {
-    /// The file; `-`: stdin [default: stdin]
+    /// File to read, or `-` for stdin [default: stdin]
     pub file: Option<PathBuf>,
 
-    /// Store nothing, and call no node: print the format and the bad lines
+    /// Only print the detected format and any invalid lines, without connecting to a node
     #[arg(long, conflicts_with = "skip_bad")]
     pub check: bool,
 
-    /// Skip bad lines, and count them
+    /// Skip invalid lines and report how many there were
     #[arg(long)]
     pub skip_bad: bool,
 
-    /// Delete the key of a pair that has expired, instead of skipping the pair
+    /// If a pair in the file has already expired, delete its key from the store instead of skipping it
     #[arg(long)]
     pub delete_expired: bool,
 
-    /// The format [default: found out]
+    /// Input format [default: detected automatically]
     #[arg(long, value_enum, ignore_case = true, help_heading = FILE)]
     format: Option<Format>,
 
-    /// The columns of the key and the value, by name or by number from 1; in JSON, the members
+    /// Columns that contain the key and the value
+    ///
+    /// Give each column by name or by number, counting from 1. For JSON input, give the field names.
     #[arg(long, value_name = "KEY,VALUE", value_delimiter = ',', help_heading = FILE)]
     columns: Vec<String>,
 
-    /// Store all columns but the key's as a JSON object; --columns then names only the key
+    /// Combine all columns except the key into a JSON object, and store that as the value
+    ///
+    /// With this option, --columns names only the key column.
     #[arg(long, help_heading = FILE)]
     rest_as_json: bool,
 
-    /// The first row names the columns
+    /// Treat the first row as column names
     #[arg(long, conflicts_with = "no_header", help_heading = FILE)]
     header: bool,
 
-    /// The first row is a pair
+    /// Treat the first row as data
     #[arg(long, help_heading = FILE)]
     no_header: bool,
 
@@ -61,19 +66,19 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", help_heading = FILE)]
     skip_lines: Option<u64>,
 
-    /// The character between fields, or `tab` [default: found out]
+    /// Character that separates fields, or the word `tab` [default: detected automatically]
     #[arg(long, value_name = "CHARACTER", value_parser = separator, help_heading = FILE)]
     separator: Option<u8>,
 
-    /// Remove the spaces around fields that have no quotes
+    /// Remove leading and trailing spaces from unquoted fields
     #[arg(long, help_heading = FILE)]
     trim: bool,
 
-    /// Accept rows with more or fewer fields than the others, if they have the key and the value
+    /// Accept rows with differing numbers of fields, as long as each row has a key and a value
     #[arg(long, help_heading = FILE)]
     ragged: bool,
 
-    /// The encoding, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
+    /// Text encoding of the input, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = FILE)]
     encoding: Option<&'static Encoding>,
 
@@ -82,14 +87,15 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// How the file is to be read.
+    /// Returns the options for reading the file.
     pub fn reading(&self) -> Result<ReadOptions, Error> {
         if !matches!(
             (self.columns.len(), self.rest_as_json),
             (0, _) | (1, true) | (2, false)
         ) {
             return Err(Error::Usage(
-                "give --columns KEY,VALUE, or --columns KEY with --rest-as-json".into(),
+                "use either --columns KEY,VALUE, or --columns KEY together with --rest-as-json"
+                    .into(),
             ));
         }
         Ok(ReadOptions {
@@ -114,11 +120,11 @@ fn separator(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
-        _ => Err("give one ASCII character other than a quote, or `tab`"),
+        _ => Err("expected `tab` or a single ASCII character other than a quote or a line break"),
     }
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
     let known = Encoding::for_label_no_replacement(name.as_bytes());
-    known.ok_or("give a name such as utf-8, utf-16le, windows-1252, macintosh, shift_jis or gbk")
+    known.ok_or("unknown encoding; use a name such as utf-8, utf-16le, windows-1252, macintosh, shift_jis or gbk")
 }

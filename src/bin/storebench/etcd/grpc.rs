@@ -1,13 +1,13 @@
 //! `GrpcConnection`: a blocking client of a gRPC server, over HTTP/2 without TLS.
 //!
-//! It makes one call after another, each of one message and one reply, so it needs little of
-//! HTTP/2 (RFC 9113). The headers of a request are written without compression. Those of a
-//! reply are skipped: where a call fails, there is no message between them.
+//! The client makes one call at a time, each with one request and one reply, so it needs only a small part of
+//! HTTP/2 (RFC 9113). Request headers are written without compression. Reply headers are skipped, because a
+//! failed call can be recognized by the absence of a reply message.
 
 use std::io::{self, BufReader, Read, Write};
 use std::net::TcpStream;
 
-/// What a client sends first.
+/// The bytes that a client sends at the start of a connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Types of frames.
@@ -19,40 +19,41 @@ const PING: u8 = 6;
 const GO_AWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 
-/// Flags of frames. What the first one means depends on the type.
+/// Frame flags. The meaning of the lowest bit depends on the frame type.
 const END_STREAM: u8 = 1;
 const ACKNOWLEDGED: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// The setting of how many bytes a stream may send before the receiver grants more.
+/// The id of the setting for the flow-control window: the bytes that a stream may send before it is granted more.
 const INITIAL_WINDOW: [u8; 2] = [0, 4];
 
-/// That number for streams and for the connection, until a side changes it.
+/// The initial window of each stream and of the connection, until one side changes it.
 const DEFAULT_WINDOW: u32 = 65_535;
 
-/// That number for what the server sends: far more than one reply of it.
+/// The window that we grant the server. It is far larger than any single reply.
 const REPLY_WINDOW: u32 = 64 << 20;
 
 /// The longest frame that every server accepts.
 const MAX_FRAME: i64 = 16_384;
 
-/// A connection to a server. After an error it is of no further use.
+/// A connection to a gRPC server. It is unusable after an error.
 pub struct GrpcConnection {
     stream: BufReader<TcpStream>,
     /// Frames to send. Acknowledgements wait for the next request, which saves system calls.
     frames: Vec<u8>,
-    /// The stream of the last call. Those of clients are odd.
+    /// The stream id of the last call. Streams that a client opens have odd ids.
     id: u32,
-    /// Bytes that the server still accepts: on the connection, on this stream, on a new one.
+    /// The number of bytes that the server still accepts on the connection, on the current stream and on a new
+    /// stream, respectively.
     window: i64,
     stream_window: i64,
     initial_window: i64,
-    /// Bytes that the server has sent since it was granted more.
+    /// The number of bytes received since we last extended the server's window.
     received: u32,
 }
 
 impl GrpcConnection {
-    /// The client's side of a new connection.
+    /// Starts the client side of a new connection.
     pub fn new(stream: TcpStream) -> GrpcConnection {
         let mut connection = GrpcConnection {
             stream: BufReader::new(stream),
@@ -81,7 +82,7 @@ impl GrpcConnection {
         self.id += 2;
         self.stream_window = self.initial_window;
         self.add_frame(HEADERS, END_HEADERS, self.id, &headers(path));
-        // A message follows a byte, which says that it is not compressed, and its length.
+        // A message is preceded by a compression flag, which is 0 here, and by its length.
         let length = (message.len() as u32).to_be_bytes();
         let request = [&[0][..], &length, message].concat();
         let mut unsent = &request[..];
@@ -94,7 +95,7 @@ impl GrpcConnection {
             is_answered = self.receive(&mut reply)?;
         }
         if reply.len() < 5 {
-            return Err(io::Error::other("the server refuses the call"));
+            return Err(io::Error::other("the server refused the call"));
         }
         Ok(reply.split_off(5))
     }
@@ -119,7 +120,7 @@ impl GrpcConnection {
         Ok(request)
     }
 
-    /// Reads a frame, and adds to `reply` what it has of it. Returns whether it was the last one.
+    /// Reads one frame and appends its data to `reply`. Returns true if it was the last frame of the reply.
     fn receive(&mut self, reply: &mut Vec<u8>) -> io::Result<bool> {
         let mut head = [0; 9];
         self.stream.read_exact(&mut head)?;
@@ -145,13 +146,13 @@ impl GrpcConnection {
             PING if flags & ACKNOWLEDGED == 0 => self.add_frame(PING, ACKNOWLEDGED, 0, &payload),
             WINDOW_UPDATE if id == 0 => self.window += number(&payload),
             WINDOW_UPDATE if id == self.id => self.stream_window += number(&payload),
-            RESET | GO_AWAY => return Err(io::Error::other("the server ends the connection")),
+            RESET | GO_AWAY => return Err(io::Error::other("the server closed the connection")),
             _ => {}
         }
         Ok(id == self.id && flags & END_STREAM != 0)
     }
 
-    /// Lets the server send so many bytes more.
+    /// Extends the server's flow-control window by `bytes`.
     fn grant(&mut self, bytes: u32) {
         self.add_frame(WINDOW_UPDATE, 0, 0, &bytes.to_be_bytes());
     }
@@ -165,9 +166,9 @@ impl GrpcConnection {
     }
 }
 
-/// The headers of a request, in the format of HPACK (RFC 7541).
+/// Encodes the headers of a request with HPACK (RFC 7541).
 fn headers(path: &str) -> Vec<u8> {
-    // Of its table of headers: `:method: POST` and `:scheme: http`. Then three names of the table.
+    // `:method: POST` and `:scheme: http` are entries of HPACK's static table, as are the next three names.
     let mut block = vec![0x83, 0x86];
     let [path_name, authority, content_type] = [&[4][..], &[1], &[15, 16]];
     for (name, value) in [
@@ -183,7 +184,7 @@ fn headers(path: &str) -> Vec<u8> {
     block
 }
 
-/// The number that four bytes are; 0 if there are fewer.
+/// Decodes the first four bytes as a big-endian number. Returns 0 if there are fewer than four.
 fn number(bytes: &[u8]) -> i64 {
     let bytes = bytes.first_chunk().copied().unwrap_or_default();
     u32::from_be_bytes(bytes).into()
