@@ -1,6 +1,6 @@
-//! `Follower`: the events of a network, as one of its nodes sees them, as they happen.
+//! `Follower`: streams the events of a cluster as one of its nodes observes them.
 //!
-//! If the node does not answer any more, another one is followed.
+//! If that node stops answering, the follower switches to another node.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -13,36 +13,38 @@ use crate::rpc::dialer::{Dialer, Timeouts};
 /// How long a node is asked to wait for an event, in milliseconds.
 const WAIT: i32 = 5_000;
 
-/// Longer than that by as much as a busy node needs to reply.
+/// The reply timeout exceeds `WAIT` by enough time for a busy node to reply.
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 8_000);
 
-/// The most nodes that are remembered to be followed.
+/// The maximum number of nodes that the follower remembers as fallbacks.
 const MAX_NODES: usize = 10_000;
 
-/// Follows a network.
+/// Streams the events of a cluster.
 pub struct Follower {
     dialer: Dialer,
-    /// The node that is followed, and others to go on with.
+    /// The node that is being followed comes first. The other nodes are fallbacks.
     nodes: Vec<Location>,
-    /// The number of the last event that was seen. None at first.
+    /// The sequence number of the last event received. `None` before the first call.
     last: Option<i64>,
-    /// How many events from before the start are wanted.
+    /// The number of past events to report at the start.
     past: u32,
 }
 
-/// What a follower has seen.
+/// One item in the stream of a [`Follower`].
 #[derive(Debug)]
 pub enum Seen {
-    /// This node is followed from now on, because the other one, if there was one, does not answer.
+    /// The follower now follows the first node. The second node, if any, was followed before and has stopped
+    /// answering.
     Follows(Location, Option<Location>),
-    /// Events of this node are missing before those that come next.
+    /// Some events from this node were missed before the events that follow.
     Gap(Location),
-    /// The node has seen this.
+    /// This node observed this event.
     Event(Location, Event),
 }
 
 impl Follower {
-    /// Follows the first one of `nodes`, from the first [`next_seen`](Follower::next_seen) on.
+    /// Creates a follower for the first node in `nodes`. The stream begins with the first call to
+    /// [`next_seen`](Follower::next_seen).
     pub fn new(dialer: Dialer, nodes: Vec<Location>) -> Follower {
         Follower {
             dialer,
@@ -52,17 +54,17 @@ impl Follower {
         }
     }
 
-    /// Begins with up to so many of the events that the node has seen before.
+    /// Makes the stream begin with up to `past` of the node's most recent events.
     #[must_use]
     pub fn with_last(self, past: u32) -> Follower {
         Follower { past, ..self }
     }
 
-    /// What has been seen since the last time, in order. Blocks until there is something, or for
-    /// some seconds.
+    /// Returns what has happened since the previous call, in order. If nothing has happened, waits a few seconds
+    /// for an event and may then return an empty list.
     ///
     /// # Errors
-    /// Why the node that is followed does not answer, if no other one does.
+    /// If no node answers, returns the error from the node that was being followed.
     pub fn next_seen(&mut self) -> Result<Vec<Seen>, Error> {
         let node = self.nodes[0].clone();
         let Some(last) = self.last else {
@@ -93,7 +95,7 @@ impl Follower {
         let last = self.ask(&node, -1)?.last.unwrap_or(0);
         if last > 0 && self.past > 0 {
             let reply = self.ask(&node, (last - i64::from(self.past)).max(0))?;
-            // Later ones are asked for again: only they are news about the nodes.
+            // Leave newer events to the next call, which also uses them to update the list of nodes.
             self.last = Some(last);
             let past = reply
                 .events
@@ -105,7 +107,7 @@ impl Follower {
         Ok(seen)
     }
 
-    /// A node that joins can be followed too, and one that is gone cannot.
+    /// Updates the fallback nodes: adds a node that has joined, and removes a node that has left or is down.
     fn note(&mut self, event: &Event) {
         let location = event.location.as_ref();
         let Some(location) = location.and_then(|at| Location::try_from(at).ok()) else {
@@ -132,25 +134,31 @@ impl Follower {
 }
 
 impl Seen {
-    /// A line for people.
+    /// Returns a human-readable line.
     pub fn text(&self) -> String {
         match self {
             Seen::Follows(node, None) => format!("following {node}"),
             Seen::Follows(node, Some(before)) => {
-                format!("{before} does not answer: following {node}; events may be missing here")
+                format!(
+                    "{before} does not answer: following {node} instead; some events may have been missed"
+                )
             }
-            Seen::Gap(node) => format!("events of {node} are missing here: see all members"),
+            Seen::Gap(node) => {
+                format!(
+                    "some events from {node} were missed; run locationstatus to see the current members"
+                )
+            }
             Seen::Event(_, event) => {
                 let at = Timestamp::from_millisecond(event.at.unwrap_or(0)).unwrap_or_default();
                 let text = event.text.as_deref().unwrap_or_default();
-                // It comes from another program, and goes to a terminal.
+                // Remove control characters, because the text comes from another process and goes to a terminal.
                 let text: String = text.chars().filter(|c| !c.is_control()).collect();
                 format!("{at:.0} {text}")
             }
         }
     }
 
-    /// An object for programs.
+    /// Returns the item as a JSON object.
     pub fn json(&self) -> Value {
         let (node, kind, event) = match self {
             Seen::Follows(node, _) => (node, "follows", None),

@@ -1,7 +1,8 @@
-//! The state of a whole network, for programs that show it: which members agree on the
-//! membership ([`network`]), and what the nodes of a store hold ([`store`]).
+//! The status of a whole cluster: whether its members agree on the membership ([`network`]), and what the nodes
+//! of a store hold ([`store`]).
 //!
-//! A node shows the same by HTTP, so these are defined beside the node and the store.
+//! Nodes serve the same information over HTTP, so these modules are defined next to the node and the store, and
+//! are re-exported here.
 
 pub mod follow;
 

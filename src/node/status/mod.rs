@@ -1,4 +1,4 @@
-//! The status of a node's network, for its page and for programs.
+//! Collects the status of a cluster, for a node's web page and for the status commands.
 
 pub mod network;
 pub mod table;
@@ -8,13 +8,14 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
 
-/// Calls in flight at the same time.
+/// The maximum number of status calls in flight at the same time.
 pub const PARALLEL: usize = 32;
 
-/// A node that does not reply in this time is shown as one that does not answer.
+/// A node that does not reply within these timeouts is shown as "no answer".
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 3_000);
 
-/// Calls a node. It may have another service, if the method is one that all nodes have.
+/// Calls a node with the store's client. This also works for a node with a different service, as long as `body`
+/// only uses methods that all nodes have.
 pub fn call<T>(
     dialer: &Dialer,
     node: &Location,

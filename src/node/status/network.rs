@@ -1,6 +1,6 @@
-//! `NetworkStatus`: a network as all of its members see it, and whether they agree.
+//! `NetworkStatus`: the membership of a cluster as its members see it, and whether they agree.
 //!
-//! Members agree when their membership digests are equal. A digest covers all live records.
+//! Members agree when their membership digests are equal. A digest is a hash of the records of all live members.
 
 mod output;
 mod query;
@@ -14,68 +14,68 @@ use crate::membership::{Gossip, Member, MemberTable};
 
 pub(crate) use output::member_json;
 
-/// A network as all of its members see it.
+/// The combined membership views of all members of a cluster.
 #[derive(Debug, Clone)]
 pub struct NetworkStatus {
-    /// The name of the network.
+    /// The name of the cluster.
     pub network: Arc<str>,
-    /// The membership digest of most members that replied.
+    /// The most common membership digest among the members that replied.
     pub digest: Option<u64>,
-    /// Every member that any other knows: live ones first, then sorted by location.
+    /// Every member that any node knows about. Live members come first, and each group is sorted by location.
     pub members: Vec<MemberStatus>,
 }
 
-/// One member of a network.
+/// The status of one member of a cluster.
 #[derive(Debug, Clone)]
 pub struct MemberStatus {
-    /// Its newest record.
+    /// The newest record that any node has for this member.
     pub member: Member,
-    /// Its share of the ring, 0 to 1. None if it is not live.
+    /// The member's share of the ring, from 0 to 1. `None` if the member is not live.
     pub share: Option<f64>,
-    /// Does it agree with the others?
+    /// Whether the member agrees with the others.
     pub agreement: Agreement,
 }
 
-/// Whether a member agrees with most others on the live members.
+/// Whether a member has the same list of live members as most other members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Agreement {
-    /// It does.
+    /// The member has the same list.
     Agrees,
-    /// It knows other members, or belongs to another network.
+    /// The member has a different list, or belongs to another cluster.
     Differs,
-    /// It has not joined a network yet.
+    /// The member has not joined a cluster yet.
     Joining,
-    /// It did not reply.
+    /// The member did not reply.
     NoAnswer,
-    /// It is down or has left, and was not called.
+    /// The member is down or has left, so it was not called.
     Gone,
 }
 
-/// What a member replied.
+/// The reply of one member.
 enum Reply {
-    /// All records that it knows.
+    /// All membership records that the member knows.
     State(Gossip),
-    /// The nodes on the ring of a legacy node, which knows no more.
+    /// The nodes on a legacy node's ring. Legacy nodes keep no membership records.
     Ring(BTreeSet<Location>),
-    /// Nothing in time.
+    /// The member did not reply in time.
     None,
 }
 
 impl NetworkStatus {
-    /// The live members: those on the ring.
+    /// Returns the live members, which are the members on the ring.
     pub fn live(&self) -> impl Iterator<Item = &MemberStatus> {
         let members = self.members.iter();
         members.filter(|member| member.agreement != Agreement::Gone)
     }
 
-    /// Did every live member reply and agree with the others?
+    /// Returns true if every live member replied and agrees with the others.
     pub fn is_agreed(&self) -> bool {
         self.live()
             .all(|member| member.agreement == Agreement::Agrees)
     }
 
-    /// Compares the replies of the members of `network`. `known` has the records of all
-    /// replies.
+    /// Compares the replies from the members of the cluster named `network`. `known` contains the merged
+    /// records from all replies.
     fn compare(
         network: Arc<str>,
         known: &MemberTable,
@@ -123,8 +123,7 @@ fn live(known: &MemberTable) -> impl Iterator<Item = &Location> {
     live.map(|member| &member.location)
 }
 
-/// The digest that most members have. Of two that are equally common, the one that covers the
-/// newest records.
+/// Returns the digest that most members report. In a tie, prefers the digest that matches the newest records.
 fn most_common_digest(
     network: &str,
     known: &MemberTable,
@@ -176,8 +175,8 @@ mod tests {
         (location(port), Reply::State(gossip))
     }
 
-    /// Four live members and one that is down. The second agrees or not, the third is a legacy
-    /// node with this ring, and the fourth replies or not.
+    /// Builds the status of four live members and one member that is down. The arguments choose whether the
+    /// second member agrees, which ring the third (a legacy node) has, and whether the fourth replies.
     pub(super) fn status(second_agrees: bool, ring: &[u16], fourth_replies: bool) -> NetworkStatus {
         let mut known = MemberTable::default();
         for port in [1, 2, 3, 4] {

@@ -1,8 +1,10 @@
-//! `table`: rows of text in aligned columns.
+//! Formats rows of text as a table with aligned columns.
 
-/// The heads and the rows as lines. Each head starts with the alignment of its column as in a
-/// format: `<` left, `>` right. Each column is as wide as its widest cell and separated from the
-/// next by two spaces. Some texts come from other programs: control characters are replaced.
+/// Formats the column headings and the rows as a table.
+///
+/// Each heading starts with `<` for a left-aligned column or `>` for a right-aligned column. A column is as wide
+/// as its widest cell, and columns are separated by two spaces. Control characters are replaced, because some
+/// cells contain text from other processes and are printed to a terminal.
 pub fn table<const COLUMNS: usize>(
     heads: [&str; COLUMNS],
     rows: impl Iterator<Item = [String; COLUMNS]>,
@@ -25,12 +27,12 @@ pub fn table<const COLUMNS: usize>(
     lines.iter().map(line).collect()
 }
 
-/// The text of a cell: `-` for what is unknown.
+/// Formats the value of a cell. An unknown value is shown as `-`.
 pub fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// The text of a share, which is given from 0 to 1.
+/// Formats a fraction between 0 and 1 as a percentage.
 pub fn percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }

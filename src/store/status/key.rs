@@ -1,4 +1,4 @@
-//! `KeyStatus`: where a key lies on the ring, and who holds which version of it.
+//! `KeyStatus`: the position of a key on the ring, and the version that each of its replicas holds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,40 +18,40 @@ use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::wire::node_ids;
 use crate::sys::Instant;
 
-/// Where a key lies, and who holds it.
+/// The position of a key on the ring, and the state of its replicas.
 #[derive(Debug, Clone)]
 pub struct KeyStatus {
     /// The key.
     pub key: Vec<u8>,
-    /// Its point on the ring.
+    /// The key's point on the ring.
     pub point: u32,
-    /// The next point of a node on the ring. None if the ring ends before it.
+    /// The next point on the ring that belongs to a node. `None` if no such point follows before the ring wraps.
     pub next_point: Option<u32>,
-    /// Its owners, the primary first.
+    /// The key's replicas, starting with the primary.
     pub owners: Vec<Location>,
-    /// The node that was asked, by the name that it uses for itself.
+    /// The node that was asked, under the address that it advertises.
     pub asked: Option<Location>,
-    /// What each owner holds, and each owner of the placement that reads use.
+    /// What each replica holds. During a rebalance, this includes the previous replicas that still serve reads.
     pub copies: Vec<CopyStatus>,
 }
 
-/// What one node holds of a key.
+/// The state of a key on one node.
 #[derive(Debug, Clone)]
 pub struct CopyStatus {
-    /// Where it is reached.
+    /// The address of the node.
     pub location: Location,
-    /// None if it did not answer.
+    /// What the node holds. `None` if the node did not answer.
     pub held: Option<HeldCopy>,
-    /// How long the answer took, with a new connection.
+    /// How long the node took to answer, including the time to connect.
     pub time: Duration,
 }
 
 impl KeyStatus {
-    /// Asks `peer` for the members, and each owner for what it holds. Reads no value. Blocks for
-    /// some seconds at most.
+    /// Asks `peer` for the members, and then asks each replica what it holds for `key`. Does not read the value.
+    /// Blocks for a few seconds at most.
     ///
     /// # Errors
-    /// The peer cannot be called, or is a legacy node.
+    /// Fails if the peer cannot be called or is a legacy node.
     pub fn ask(dialer: &Dialer, peer: &Location, key: &[u8]) -> Result<KeyStatus, Error> {
         let (topology, replicas, asked) = call(dialer, peer, |node| {
             let replicas = node.stats(false)?.replicas;
@@ -92,17 +92,17 @@ impl KeyStatus {
         })
     }
 
-    /// A line about the call that read the key at `peer` in that time.
+    /// Returns a line that describes the route and duration of a read that was sent to `peer` and took `time`.
     pub fn hops(&self, peer: &Location, time: Duration) -> String {
         let way = match self.owners.first() {
             Some(primary) if self.asked.as_ref() == Some(primary) => "the key's primary".to_owned(),
             Some(primary) => format!("which asked the key's primary {primary}"),
-            None => "which knows no owner".to_owned(),
+            None => "which knows no replica of the key".to_owned(),
         };
         format!("asked {peer}, {way}: {:.1} ms\n", time.as_secs_f64() * 1e3)
     }
 
-    /// Lines about the key's place, and a table with a line for each copy.
+    /// Returns a line about the key's position on the ring, followed by a table with one row per replica.
     pub fn text(&self) -> String {
         let around = f64::from(self.point) / f64::from(u32::MAX) * 100.0;
         let next = self.next_point.map_or_else(
@@ -139,7 +139,8 @@ impl KeyStatus {
         }
     }
 
-    /// One JSON object. Versions are text, because not every JSON reader keeps 64 bits.
+    /// Returns the status as a JSON object. Versions are strings, because some JSON parsers lose precision on
+    /// 64-bit numbers.
     pub fn json(&self) -> Value {
         let owners: Vec<&str> = self.owners.iter().map(Location::name).collect();
         let copies = self.copies.iter().map(|copy| {
@@ -166,7 +167,8 @@ impl CopyStatus {
         match &self.held {
             None => "no answer",
             Some(held) if held.version == Some(0) => "nothing",
-            // The node that assigned the version has not said yet that all owners have it.
+            // The write is pending: the node that assigned the version has not yet confirmed that all replicas
+            // have it.
             Some(held) if held.is_finished != Some(true) => "unconfirmed",
             Some(held) if held.bytes.is_none() => "deleted",
             Some(_) => "held",

@@ -1,4 +1,4 @@
-//! The status of a whole store and of one key, for the page of a node and for programs.
+//! Collects the status of a whole store or of a single key, for a node's web page and for the status commands.
 
 pub mod key;
 pub mod store;

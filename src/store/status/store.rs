@@ -1,4 +1,4 @@
-//! `StoreStatus`: what the nodes of a store hold, and how far a rebalance is.
+//! `StoreStatus`: what the nodes of a store hold, and the progress of a rebalance.
 
 mod output;
 
@@ -19,20 +19,20 @@ use crate::store::table::COUNTED;
 use crate::store::types::unix_millis;
 use crate::sys::{Instant, thread};
 
-/// The pause before nodes are asked again, to measure how fast a rebalance is.
+/// The pause between the two queries that measure the speed of a rebalance.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Longer than a node suspects a member before that is down.
+/// An upper bound on how long a node suspects a member before it declares the member down.
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What the nodes of a store hold.
+/// The status of all nodes of a store.
 #[derive(Debug, Clone)]
 pub struct StoreStatus {
-    /// The network's service type and id. None if the peer did not say, as a legacy node.
+    /// The cluster's service type and id. `None` if the peer did not report them, as with a legacy node.
     pub network: Option<String>,
     /// All nodes on the ring, sorted by location.
     pub nodes: Vec<NodeStatus>,
-    /// Members that are down and not forgotten yet.
+    /// The members that are down but have not been forgotten yet.
     pub down: Vec<Location>,
     /// Keys copied per second, if the store is not settled.
     pub keys_per_second: Option<f64>,
@@ -40,27 +40,28 @@ pub struct StoreStatus {
     pub asked_at: i64,
 }
 
-/// What one node holds.
+/// The status of one store node.
 #[derive(Debug, Clone)]
 pub struct NodeStatus {
-    /// Where it is reached.
+    /// The address of the node.
     pub location: Location,
-    /// Its share of the ring, 0 to 1.
+    /// The node's share of the ring, from 0 to 1.
     pub share: f64,
-    /// None if it did not reply, or is a legacy node.
+    /// The node's statistics. `None` if the node did not reply or is a legacy node.
     pub stats: Option<NodeStats>,
-    /// Is it a legacy node, which has no stats?
+    /// True for a legacy node, which reports no statistics.
     pub is_legacy: bool,
-    /// What its operator says about it.
+    /// The tags that the operator has given the node.
     pub tags: Tags,
 }
 
 impl StoreStatus {
-    /// Asks `peer` for the nodes on the ring, and each node for its stats. If the store is not
-    /// settled, asks again after half a second. Blocks for some seconds at most.
+    /// Asks `peer` for the nodes on the ring, and then asks each node for its statistics. If the store is not
+    /// settled, asks again after half a second to measure the speed of the rebalance. Blocks for a few seconds
+    /// at most.
     ///
     /// # Errors
-    /// The peer cannot be called.
+    /// Fails if the peer cannot be called.
     pub fn ask(dialer: &Dialer, peer: &Location) -> Result<StoreStatus, Error> {
         let first = StoreStatus::ask_once(dialer, peer, None)?;
         if first.is_settled() {
@@ -70,10 +71,11 @@ impl StoreStatus {
         StoreStatus::ask_once(dialer, peer, Some(&first))
     }
 
-    /// The same without a second time. How fast a rebalance is follows from the status `before`.
+    /// Like [`ask`](StoreStatus::ask), but asks only once. The speed of a rebalance is computed by comparing with
+    /// the earlier status `before`, if there is one.
     ///
     /// # Errors
-    /// The peer cannot be called.
+    /// Fails if the peer cannot be called.
     pub fn ask_once(
         dialer: &Dialer,
         peer: &Location,
@@ -88,12 +90,14 @@ impl StoreStatus {
         Ok(status)
     }
 
-    /// Tells all nodes that a member is gone which is down and may be running. Returns to how many
-    /// it was that. Blocks for some seconds at most.
+    /// Tells all nodes that an unreachable member is permanently gone. Returns the number of nodes that had
+    /// listed the member as down but possibly still running.
+    ///
+    /// If some nodes still have the member on their ring, waits up to twenty seconds for them to remove it.
     ///
     /// # Errors
-    /// The peer cannot be called; or one of the nodes: it would tell the others of the member again.
-    /// So would a node that has it on its ring: that one is waited for, for twenty seconds.
+    /// Fails if the peer or any other node cannot be called, or if a node keeps the member on its ring. Such a
+    /// node would tell the others about the member again.
     pub fn declare_gone(dialer: &Dialer, peer: &Location, gone: &Location) -> Result<usize, Error> {
         let nodes: Vec<Location> = ring(dialer, peer)?.nodes().cloned().collect();
         let deadline = Instant::now() + SUSPICION_TIMEOUT;
@@ -101,7 +105,7 @@ impl StoreStatus {
             while ring(dialer, node)?.contains(gone) {
                 if Instant::now() >= deadline {
                     return Err(Error::Usage(format!(
-                        "{gone} is not out of reach of {node}"
+                        "{gone} is not out of reach of {node}, so it cannot be declared gone"
                     )));
                 }
                 thread::sleep(PAUSE);
@@ -109,7 +113,7 @@ impl StoreStatus {
         }
         let declare = |node: &Location| {
             match call(dialer, node, |node| node.declare_gone(gone.into())) {
-                // One of the original keeps no record of it.
+                // A legacy node keeps no record of unreachable members.
                 Err(e) if e.is_unknown_method() => Ok(false),
                 declared => declared,
             }
@@ -119,20 +123,20 @@ impl StoreStatus {
         Ok(declared.into_iter().filter(|declared| *declared).count())
     }
 
-    /// Does every key have all its copies? Then all its owners but one may fail at once
-    /// without loss.
+    /// Returns true if all store nodes are serving and have finished rebalancing. A key then survives the
+    /// simultaneous failure of all but one of its replicas.
     pub fn is_settled(&self) -> bool {
         self.store_nodes().all(NodeStatus::is_settled)
     }
 
-    /// Is the store settled, with as many copies of each key as there are to be, and is no member
-    /// out of reach and no disk full?
+    /// Returns true if the store is settled, every key has the configured number of replicas, no member is
+    /// unreachable, and no disk is full.
     pub fn is_safe(&self) -> bool {
         let has_room = self.full_disks().is_empty();
         self.is_whole() && self.copies_of_each() == self.replicas() && has_room
     }
 
-    /// How many nodes may die at once without the loss of a key.
+    /// Returns how many nodes can fail at the same time without losing a key.
     pub fn safe_deaths(&self) -> u64 {
         match self.is_whole() {
             true => self.copies_of_each().saturating_sub(1),
@@ -140,8 +144,8 @@ impl StoreStatus {
         }
     }
 
-    /// Is nothing under way that ends by itself, and every key has fewer copies than there are to
-    /// be, because there are fewer nodes?
+    /// Returns true if the store is settled and all members are reachable, but there are too few nodes for the
+    /// configured number of replicas. Waiting does not fix this state; only adding nodes does.
     pub fn lacks_nodes(&self) -> bool {
         self.is_whole() && self.copies_of_each() < self.replicas()
     }
@@ -150,25 +154,26 @@ impl StoreStatus {
         self.is_settled() && self.silent().is_empty()
     }
 
-    /// The members that are out of reach: down, and perhaps running on the other side of a split.
+    /// Returns the unreachable members. They count as down, but may still be running on the other side of a
+    /// network partition.
     pub fn silent(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.silent);
         self.nodes.iter().flat_map(names).collect()
     }
 
-    /// The members that nodes wait for to start the network again from its disks.
+    /// Returns the members that the other nodes are waiting for while the whole cluster restarts from disk.
     pub fn missing(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.missing);
         self.nodes.iter().flat_map(names).collect()
     }
 
-    /// The nodes that refuse values because their disks are full.
+    /// Returns the nodes that refuse to store values because their disks are full.
     pub fn full_disks(&self) -> Vec<&str> {
         let full = self.nodes.iter().filter(|node| node.full_disk().is_some());
         full.map(|node| node.location.name()).collect()
     }
 
-    /// The keys in the store, perhaps [estimated](StoreStatus::are_keys_estimated).
+    /// Returns the number of keys in the store, which may be an [estimate](StoreStatus::are_keys_estimated).
     pub fn keys(&self) -> u64 {
         match self.has_each_all_keys() {
             true => self.copies() / self.copies_of_each().max(1),
@@ -176,8 +181,8 @@ impl StoreStatus {
         }
     }
 
-    /// Is the number of keys an estimate? A node with many keys does not count those whose primary it is, and
-    /// while keys move, a primary may lack some.
+    /// Returns true if the number of keys is an estimate. That has two possible causes. A node with many keys only
+    /// estimates for how many it is the primary, and during a rebalance a primary may not have all its keys yet.
     pub fn are_keys_estimated(&self) -> bool {
         let has_many = self.stats().any(|stats| stats.keys > Some(COUNTED as i64));
         !self.is_whole() || has_many && !self.has_each_all_keys()
@@ -187,46 +192,47 @@ impl StoreStatus {
         self.is_whole() && self.nodes.len() as u64 == self.copies_of_each()
     }
 
-    /// The copies of keys on all nodes.
+    /// Returns the total number of keys on all nodes, counting each replica separately.
     pub fn copies(&self) -> u64 {
         self.sum(|stats| stats.keys)
     }
 
-    /// The calls that all nodes have served.
+    /// Returns the total number of calls that the nodes have served.
     pub fn calls(&self) -> u64 {
         self.sum(|stats| stats.server.as_ref()?.calls)
     }
 
-    /// The copies of keys that there are when the store is settled.
+    /// Returns the value that [`copies`](StoreStatus::copies) will have once the store is settled.
     pub fn expected_copies(&self) -> u64 {
         self.keys() * self.copies_of_each()
     }
 
-    /// How many copies of each key there are to be.
+    /// Returns the configured number of replicas per key.
     pub fn replicas(&self) -> u64 {
         let replicas = self.stats().filter_map(|stats| stats.replicas).max();
         replicas.unwrap_or(1).max(1) as u64
     }
 
-    /// How many copies of each key there are when the store is settled.
+    /// Returns the number of replicas that each key has once the store is settled. This is less than the
+    /// configured number if there are too few nodes.
     pub fn copies_of_each(&self) -> u64 {
         self.replicas().min(self.store_nodes().count() as u64)
     }
 
-    /// In how many zones each key has copies when the store is settled. None if no node has a zone,
-    /// or some node has none: those may stand anywhere.
+    /// Returns the number of zones that the replicas of each key span once the store is settled. Returns `None` if
+    /// any node lacks a zone, because such a node could be located anywhere.
     pub fn zones_of_each(&self) -> Option<u64> {
         let zones = zones(self.store_nodes().map(|node| zone_of(&node.tags)))? as u64;
         (self.without_zone() == 0).then_some(zones.min(self.copies_of_each()))
     }
 
-    /// The nodes that have no zone.
+    /// Returns the number of nodes that have no zone.
     fn without_zone(&self) -> usize {
         let nodes = self.store_nodes();
         nodes.filter(|node| node.tags.zone().is_none()).count()
     }
 
-    /// The nodes that are not legacy nodes.
+    /// Returns all nodes except legacy nodes.
     fn store_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter(|node| !node.is_legacy)
     }
@@ -242,7 +248,7 @@ impl StoreStatus {
 
 impl NodeStatus {
     fn full_disk(&self) -> Option<&str> {
-        // The stubs default to an empty text.
+        // The generated Thrift code uses an empty string as the default, which means that the disk is not full.
         self.stats
             .as_ref()?
             .full_disk
@@ -250,7 +256,7 @@ impl NodeStatus {
             .filter(|why| !why.is_empty())
     }
 
-    /// Does the node serve clients, and has it ended its last rebalance?
+    /// Returns true if the node serves clients and has finished its last rebalance.
     fn is_settled(&self) -> bool {
         let is_settled =
             |stats: &NodeStats| stats.serving == Some(true) && stats.phase == Some(Phase::SETTLED);
@@ -258,7 +264,7 @@ impl NodeStatus {
     }
 }
 
-/// The nodes on the ring of `peer`.
+/// Fetches the ring as `peer` sees it.
 fn ring(dialer: &Dialer, peer: &Location) -> Result<HashRing<Location>, Error> {
     let all = call(dialer, peer, |peer| peer.get_all())?;
     Ok(all.iter().filter_map(|node| node.try_into().ok()).collect())

@@ -1,4 +1,4 @@
-//! The two outputs of a network's status: a text table and JSON.
+//! Formats the status of a cluster as a text table or as JSON.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::membership::Member;
 use crate::node::status::table::{cell, percent, table};
 use crate::plural::counted;
 
-/// The most members named in the last line for one reason.
+/// The maximum number of members that the summary names for each kind of problem.
 const MAX_NAMED: usize = 5;
 
 /// The columns of the table, with their alignments.
@@ -24,16 +24,16 @@ const HEADS: [&str; 7] = [
 ];
 
 impl NetworkStatus {
-    /// A table with a line for each member, one for the network, and the summary as last line. `unix_millis` is the
-    /// time from which ages are computed.
+    /// Returns a table with one row per member, followed by the cluster name and the summary. Ages are
+    /// computed relative to `unix_millis`.
     pub fn table(&self, unix_millis: i64) -> String {
         let rows = self.members.iter().map(|row| cells(row, unix_millis));
         let network = format!("network {}\n", self.network);
         table(HEADS, rows) + &network + &self.summary() + "\n"
     }
 
-    /// One JSON object. The digest is hexadecimal text, because not every JSON reader keeps a
-    /// number of 64 bits.
+    /// Returns the status as a JSON object. The digest is a hexadecimal string, because some JSON parsers lose
+    /// precision on 64-bit numbers.
     pub fn json(&self) -> Value {
         let members: Vec<Value> = self.members.iter().map(object).collect();
         json!({
@@ -45,7 +45,8 @@ impl NetworkStatus {
         })
     }
 
-    /// One line: the number of live members, and those that differ or do not answer.
+    /// Returns one line with the number of live members and the names of any members that disagree, are still
+    /// joining or do not answer.
     pub fn summary(&self) -> String {
         let mut parts = vec![counted(self.live().count(), "member")];
         if self.is_agreed() {
@@ -68,7 +69,7 @@ impl NetworkStatus {
 }
 
 impl Agreement {
-    /// Its word in the table; did the member answer, and does it agree, as in the JSON.
+    /// Returns the word for the table, and the values of the JSON fields `answered` and `agrees`.
     fn words(self) -> (&'static str, Option<bool>, Option<bool>) {
         match self {
             Agreement::Agrees => ("agrees", Some(true), Some(true)),
@@ -104,7 +105,7 @@ fn object(row: &MemberStatus) -> Value {
     object
 }
 
-/// The JSON object of a member's record.
+/// Returns a member's record as a JSON object.
 pub(crate) fn member_json(member: &Member) -> Value {
     json!({
         "location": member.location.name(),
@@ -115,7 +116,8 @@ pub(crate) fn member_json(member: &Member) -> Value {
     })
 }
 
-/// A duration in its largest unit. Negative if the member's clock is ahead: shown as 0.
+/// Formats a duration with a single unit. A negative duration, which means that the member's clock is ahead, is
+/// shown as 0.
 fn age(millis: i64) -> String {
     let seconds = Duration::from_millis(millis.max(0) as u64).as_secs();
     match seconds {
@@ -126,7 +128,7 @@ fn age(millis: i64) -> String {
     }
 }
 
-/// The first names, and how many more there are.
+/// Lists the first few names, followed by the number of names that were omitted.
 fn list(names: &[&str]) -> String {
     match names.split_at_checked(MAX_NAMED) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),

@@ -1,11 +1,12 @@
-//! Asks all members of a network what they know.
+//! Asks all members of a cluster for their view of the membership.
 //!
-//! First a peer, then every live member that it knows, then those that only these know. What
-//! they reply is merged as members merge it, so the newest record of each member counts.
+//! The query starts at one peer, continues with every live member that the peer knows, and then asks any further
+//! members that those replies mention. The replies are merged in the same way as gossip, so the newest record of
+//! each member wins.
 //!
-//! Members are not asked at the same instant, and a change takes a moment to spread. So the
-//! network is asked again while members differ, for as long as a change takes to spread in a
-//! large network.
+//! Members can disagree briefly, because they are not asked at the same instant and a change takes a moment to
+//! spread. If they disagree, the query is therefore repeated for as long as a change needs to spread through a
+//! large cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,29 +21,31 @@ use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
 use crate::sys::thread;
 
-/// How many times members that were not known before are asked. In a network that is not
-/// partitioned the first reply names all of them.
+/// The maximum number of rounds in which newly discovered members are asked. Unless the cluster is partitioned,
+/// the first reply already names all members.
 const ROUNDS: usize = 4;
 
-/// How many times the network is asked while members differ.
+/// The maximum number of times that the whole query runs while members disagree.
 const ATTEMPTS: usize = 5;
 
-/// The pause between two attempts. With it all attempts take 2 s, in which a change reaches
-/// all of a thousand members.
+/// The pause between two attempts. The pauses add up to 2 s, which is enough for a change to reach a thousand
+/// members.
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl NetworkStatus {
-    /// Asks `peer` and then every member; while members differ, again.
+    /// Asks `peer` and then every member for their view of the membership. Repeats the query a few times if the
+    /// members disagree.
     ///
-    /// Blocks for some seconds if members differ or do not reply.
+    /// Blocks for several seconds if members disagree or do not reply.
     ///
     /// # Errors
-    /// The peer cannot be called, or it and all nodes on its ring are legacy nodes.
+    /// Fails if the peer cannot be called, or if the peer and all nodes on its ring are legacy nodes.
     pub fn ask(dialer: &Dialer, peer: &Location) -> Result<NetworkStatus, Error> {
         let mut status = NetworkStatus::ask_once(dialer, peer)?;
         for _ in 1..ATTEMPTS {
             let has = |agreement| status.live().any(|row| row.agreement == agreement);
-            // A joining node that has met a member is done in a moment. One that is alone may wait for long.
+            // A joining node that has found a member will finish in a moment, so it is worth asking again.
+            // A joining node that is still alone may keep waiting for a long time.
             let is_joining = has(Agreement::Joining) && status.live().count() > 1;
             if !has(Agreement::Differs) && !is_joining {
                 break;
@@ -53,7 +56,7 @@ impl NetworkStatus {
         Ok(status)
     }
 
-    /// The same without a second time.
+    /// Like [`ask`](NetworkStatus::ask), but does not repeat the query if the members disagree.
     ///
     /// # Errors
     /// As for [`ask`](NetworkStatus::ask).
@@ -85,7 +88,7 @@ impl NetworkStatus {
     }
 }
 
-/// The state of the peer or, if that is a legacy node, of a node on its ring.
+/// Returns the peer's membership state. If the peer is a legacy node, asks the other nodes on its ring instead.
 fn first_state(dialer: &Dialer, peer: &Location) -> Result<Gossip, Error> {
     match state_of(dialer, peer) {
         Err(e) if e.is_unknown_method() => {

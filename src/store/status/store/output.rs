@@ -1,4 +1,4 @@
-//! The two outputs of a store's status: a text table and JSON.
+//! Formats the status of a store as a text table or as JSON.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -25,8 +25,8 @@ const HEADS: [&str; 10] = [
 ];
 
 impl StoreStatus {
-    /// A table with a line for each node, one for the network, lines for what is special about
-    /// nodes, and the verdict as last line.
+    /// Returns a table with one row per node. It is followed by the cluster name, any notes about individual
+    /// nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
         let down = self.down.iter().map(|location| {
             let mut cells = ["-"; 10].map(str::to_owned);
@@ -43,8 +43,8 @@ impl StoreStatus {
         table + &network + &special + &self.verdict() + "\n"
     }
 
-    /// One JSON object. Placement ids are hexadecimal text, because not every JSON reader keeps
-    /// a number of 64 bits.
+    /// Returns the status as a JSON object. Placement ids are hexadecimal strings, because some JSON parsers lose
+    /// precision on 64-bit numbers.
     pub fn json(&self) -> Value {
         json!({
             "network": self.network,
@@ -63,7 +63,8 @@ impl StoreStatus {
         })
     }
 
-    /// One line: whether the store is settled and with how many copies, or what is the matter.
+    /// Returns a one-line summary. It gives the number of replicas if the store is settled, and otherwise
+    /// describes the problem.
     pub fn verdict(&self) -> String {
         let without_reply = self.store_nodes().filter(|node| node.stats.is_none());
         let (without_reply, all) = (without_reply.count(), self.nodes.len());
@@ -78,7 +79,7 @@ impl StoreStatus {
         let missing = self.missing();
         if !missing.is_empty() {
             let missing = Vec::from_iter(missing).join(", ");
-            return format!("waiting to start again from the disks: start {missing}");
+            return format!("waiting for members to restart from disk: start {missing}");
         }
         if let full @ [_, ..] = &self.full_disks()[..] {
             return format!("disk full at {}: writes are refused", full.join(", "));
@@ -97,18 +98,19 @@ impl StoreStatus {
             _ if copies == wanted => {
                 format!("settled, {}", counted(wanted, "copy")) + &self.spread()
             }
-            1 => format!("settled, but 1 of {wanted} copies: the next death loses keys"),
+            1 => format!("settled, but 1 of {wanted} copies: a node failure would lose keys"),
             _ => format!("settled, but {copies} of {wanted} copies") + &self.spread(),
         }
     }
 
-    /// Over how many zones the copies of each key are spread. Nothing without zones.
+    /// Returns the part of the verdict that says how many zones the replicas span. It is empty if no node has
+    /// a zone.
     fn spread(&self) -> String {
         let without = self.without_zone();
         match self.zones_of_each() {
             Some(zones) => format!(" in {}", counted(zones, "zone")),
             None if without == self.store_nodes().count() => String::new(),
-            None => format!("; {without} of the nodes without a zone"),
+            None => format!("; no zone is set on {without} of the nodes"),
         }
     }
 
@@ -118,7 +120,7 @@ impl StoreStatus {
         let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
         let is_stopped = self.stats().any(|stats| stats.is_stopped == Some(true));
         let stopped = if is_stopped {
-            "; this side does not serve"
+            "; this side refuses reads and writes"
         } else {
             ""
         };
@@ -192,7 +194,7 @@ impl NodeStatus {
         self.stats.as_ref()?.program.as_deref()
     }
 
-    /// The names of the members that its stats list there.
+    /// Returns the names of the members in the given field of the node's statistics.
     pub(super) fn names(
         &self,
         field: impl Fn(&NodeStats) -> &Option<Vec<crate::locator::Location>>,
@@ -203,7 +205,7 @@ impl NodeStatus {
         parsed.map(|location| location.name().to_owned()).collect()
     }
 
-    /// Lines about a full disk, cut links, superseded values and closed connections.
+    /// Returns notes about a full disk, cut links, superseded values and closed connections, one per line.
     fn special(&self) -> String {
         let here = &self.location;
         let mut lines = String::new();
@@ -211,14 +213,17 @@ impl NodeStatus {
             lines += &format!("{here}: {why}\n");
         }
         for peer in self.names(|stats| &stats.cut_links) {
-            lines += &format!("the link from {here} to {peer} is cut: others pass calls on\n");
+            lines +=
+                &format!("the link from {here} to {peer} is cut; other nodes relay the calls\n");
         }
         if let Some(count) = self
             .stat(|stats| stats.superseded)
             .filter(|count| *count > 0)
         {
             let lost = counted(count, "key");
-            lines += &format!("{here}: {lost} lost a value that was written in a split\n");
+            lines += &format!(
+                "{here}: {lost} lost a value that was written during a network partition\n"
+            );
         }
         lines + &self.closed().unwrap_or_default()
     }
@@ -227,8 +232,8 @@ impl NodeStatus {
         self.stats.as_ref()?.server.as_ref()
     }
 
-    /// A line with the number of connections that the node has closed, for each reason. None if
-    /// it has closed no connection.
+    /// Returns a line that counts the connections that the node has closed, by reason. Returns `None` if it has
+    /// closed none.
     fn closed(&self) -> Option<String> {
         let counts = all_closed(self.server()?);
         let counts = counts.filter(|(_, count)| *count > Some(0));
@@ -239,7 +244,7 @@ impl NodeStatus {
     }
 }
 
-/// Why connections were closed or not accepted: the name of each counter and its value.
+/// Returns the name and value of each counter of closed or rejected connections.
 fn all_closed(server: &ServerStats) -> impl Iterator<Item = (&'static str, Option<i64>)> {
     let failed = ("failed_accepts", server.failed_accepts);
     close_counts(server).into_iter().chain([failed])
@@ -314,7 +319,7 @@ mod tests {
         let copying = status(vec![node(1, SETTLED, 200), node(2, DRAINED, 50)]);
         assert_eq!(copying.verdict(), "rebalancing: 250 of 400 keys, 20/s");
         let with_legacy = status(vec![node(1, SETTLED, 100), without_stats(2, true)]);
-        let alone = "settled, but 1 of 2 copies: the next death loses keys";
+        let alone = "settled, but 1 of 2 copies: a node failure would lose keys";
         assert_eq!(with_legacy.verdict(), alone);
         assert!(with_legacy.is_settled() && !with_legacy.is_safe());
         let degraded = status(vec![node(1, SETTLED, 200), without_stats(2, false)]);
@@ -355,7 +360,7 @@ mod tests {
         status.nodes[1].stats.as_mut().unwrap().is_stopped = Some(true);
         assert_eq!(
             status.verdict(),
-            split.to_owned() + "; this side does not serve"
+            split.to_owned() + "; this side refuses reads and writes"
         );
     }
 
