@@ -1,8 +1,8 @@
-//! `dump`: reads all pairs of a store, while nodes join and leave.
+//! Exports all key-value pairs of a store. Nodes may join and leave while the export runs.
 //!
-//! Each key that exists during the whole dump is dumped exactly once ([`NetworkScan`]). A pair
-//! that is written during the dump may or may not be included. Keys that only legacy nodes hold
-//! are not.
+//! Every key that exists for the whole duration of the dump is exported exactly once (see [`NetworkScan`]).
+//! A pair that is written during the dump may or may not be included. Keys that are stored only on legacy
+//! nodes are not included.
 
 use std::io::Write;
 
@@ -18,20 +18,22 @@ use crate::hash_ring::point;
 use crate::store::reading::network_scan::{NetworkScan, SETTLE_TIMEOUT};
 use crate::sys::Instant;
 
-/// The formats that hold any bytes.
+/// The output formats of a dump. Each of them can represent arbitrary bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DumpFormat {
-    /// A key, a tab and a value, with escapes
+    /// One line per pair: the key, a tab and the value. Special characters are escaped with a backslash
     Tsv,
-    /// The columns key, value, expires_at and encoding, which is `hex` for a pair that is not text
+    /// The columns key, value, expires_at and encoding. If a pair is not text, its key and value are written
+    /// in hexadecimal and its encoding is `hex`
     Csv,
-    /// An object in each line: key, value and expires_at; key_hex and hex for what is not text
+    /// One JSON object per line, with the fields key, value and expires_at. A key or value that is not text is
+    /// written in hexadecimal, in the field key_hex or hex
     #[value(alias = "jsonl")]
     Json,
 }
 
 impl DumpFormat {
-    /// What is before the first pair.
+    /// Returns the text that precedes the first pair. Only CSV has a header.
     pub(super) fn header(self) -> String {
         match self {
             DumpFormat::Csv => DUMP_HEADER.join(",") + "\n",
@@ -54,18 +56,21 @@ impl DumpFormat {
     }
 }
 
-/// Writes all pairs of a store to `output` as lines, in the order of the ring. Blocks until
-/// all are written. The progress counts the keys and, of
-/// [`STRIPES`](crate::store::table::STRIPES), the stripes.
+/// Writes all pairs of a store to `output` in the [`tsv`] format, ordered by the positions of their keys on
+/// the ring. Blocks until all pairs are written.
+///
+/// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
+/// [`STRIPES`](crate::store::table::STRIPES).
 ///
 /// # Errors
-/// [`Error::Output`] if `output` fails; or the network did not settle within two minutes, or keys
-/// may be on the other side of a split.
+/// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
+/// within two minutes, or if some keys may be on the other side of a network partition.
 pub fn dump(client: &RingClient, output: impl Write, progress: &Progress) -> Result<(), Error> {
     dump_as(DumpFormat::Tsv, false, client, output, progress)
 }
 
-/// [`dump`] in any format, and between a first and a last line if it `is_marked`.
+/// Works like [`dump`], but writes the given format. If `is_marked` is true, it also writes a begin marker
+/// and an end marker, which let a reader detect a truncated file.
 pub(crate) fn dump_as(
     format: DumpFormat,
     is_marked: bool,
@@ -100,7 +105,8 @@ pub(crate) fn dump_as(
 fn csv_row(key: &[u8], value: &[u8], expires_at: Option<i64>) -> String {
     let time = expires_at.map(|time| time.to_string()).unwrap_or_default();
     match (csv_field(key), csv_field(value)) {
-        // A row of bare commas would be an empty one.
+        // An empty key with an empty value is written as `hex`. Otherwise its row would consist only of
+        // commas, and a reader would skip it as an empty row.
         (Some(key), Some(value)) if key.len() + value.len() > 0 => {
             format!("{key},{value},{time},\n")
         }
@@ -108,7 +114,8 @@ fn csv_row(key: &[u8], value: &[u8], expires_at: Option<i64>) -> String {
     }
 }
 
-/// None if the bytes are not text. In quotes if they could be taken for a separator of any dialect.
+/// Formats bytes as a CSV field, or returns `None` if they are not text. The field is quoted if it contains a
+/// quote, a line break or any separator that a reader might detect, or if it starts or ends with white space.
 fn csv_field(bytes: &[u8]) -> Option<String> {
     let is_binary = |c: char| c.is_control() && !"\t\r\n".contains(c) || c == '\u{feff}';
     let text = str::from_utf8(bytes)

@@ -1,55 +1,82 @@
-//! What a user can say about the format of a file, and what every format yields.
+//! The options that describe the format of an input file, and the results that every parser returns.
 
 use encoding_rs::Encoding;
 
-/// How pairs are written in a file.
+/// The formats of an input file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// Tabs, with the escapes of storedump
+    /// Tab-separated fields with backslash escapes, as storedump writes them
     Tsv,
-    /// Tabs; backslashes and quotes are ordinary characters
+    /// Tab-separated fields in which backslashes and quotes are ordinary characters
     PlainTsv,
-    /// Fields that may be in quotes, between commas, semicolons, bars or tabs
+    /// Fields that may be quoted, separated by commas, semicolons, vertical bars or tabs
     Csv,
-    /// A JSON object in each line
+    /// One JSON object per line
     #[value(alias = "jsonl")]
     Json,
 }
 
-/// How a file is to be read. What is not given is found out.
+/// The user's options for reading a file. An option that is `None` is detected from the file's content.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct ReadOptions {
     pub format: Option<Format>,
     pub encoding: Option<&'static Encoding>,
     pub separator: Option<u8>,
     pub has_header: Option<bool>,
-    /// Lines at the top that are not looked at.
+    /// The number of lines to ignore at the start of the file.
     pub skip_lines: u64,
-    /// Spaces around fields without quotes are removed.
+    /// Whether to remove the spaces around unquoted fields.
     pub trims: bool,
-    /// Rows may have more or fewer fields than the table has columns.
+    /// Whether a row may have more or fewer fields than the table has columns.
     pub is_ragged: bool,
-    /// Names, or numbers from 1: none, that of the key, or those of the key and the value.
+    /// The columns that the user selected, by name or by number (starting at 1). The list is either empty, or
+    /// holds the key column, or holds the key column and the value column.
     pub columns: Vec<String>,
-    /// The value is an object of all columns but the key's.
+    /// Whether to store all columns except the key column as the value, in the form of a JSON object.
     pub rest_as_json: bool,
 }
 
-/// What a row of a file says.
+/// The key, the value and the expiry time that one row of a file contains.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-    /// In milliseconds since 1970.
+    /// When the value expires, in milliseconds since 1970.
     pub expires_at: Option<i64>,
 }
 
-/// The pair of a row, if it has one, or why the row is bad.
-pub(super) type Parsed = Result<Option<Pair>, String>;
+/// The reason why a row could not be parsed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadRow {
+    /// The row has only one field. In the first row of a file, this usually means that the row is a title.
+    #[error("there is no {separator} between a key and a value")]
+    NoSeparator {
+        /// The name of the separator, such as "comma".
+        separator: &'static str,
+    },
+    /// Any other problem, as a message for the user.
+    #[error("{0}")]
+    Other(String),
+}
 
-/// The time in a column or member `expires_at`. None if that is empty.
+impl From<String> for BadRow {
+    fn from(message: String) -> BadRow {
+        BadRow::Other(message)
+    }
+}
+
+impl From<&str> for BadRow {
+    fn from(message: &str) -> BadRow {
+        BadRow::Other(message.into())
+    }
+}
+
+/// The result of parsing one row. `Ok(None)` means that the row is valid but contains no pair.
+pub(super) type Parsed = Result<Option<Pair>, BadRow>;
+
+/// Parses the time in an `expires_at` column or JSON field. Returns `None` if the text is empty.
 pub(super) fn expiry(text: &[u8]) -> Result<Option<i64>, String> {
     let time = (!text.is_empty()).then(|| String::from_utf8_lossy(text).parse());
     time.transpose()
-        .map_err(|_| "expires_at is not a number of milliseconds since 1970".into())
+        .map_err(|_| "expires_at must be a whole number of milliseconds since 1970".into())
 }

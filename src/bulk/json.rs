@@ -1,6 +1,8 @@
-//! `Object`: a line of JSON Lines, as `storeget`, `storelist` and `storedump` print them, or other programs.
+//! Reads and writes JSON Lines. The reader accepts the output of `storeget`, `storelist` and `storedump`, and
+//! objects from other tools.
 //!
-//! JSON has only text. So `hex` has the bytes of a value that is not text, and `key_hex` those of such a key.
+//! JSON strings can only hold text. A value that is not text is therefore written in hexadecimal in the field
+//! `hex`, and a key that is not text in the field `key_hex`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use super::format::{Pair, Parsed, ReadOptions, expiry};
 use super::lines::{NOT_UTF8, Sample};
 use super::tsv::decode_key;
 
-/// The members of an object, not parsed any further: a number keeps its digits.
+/// The fields of one JSON object. Their values stay unparsed, so that a number keeps its exact digits.
 pub(super) struct Object<'a>(BTreeMap<String, &'a RawValue>);
 
 impl<'a> Object<'a> {
@@ -18,12 +20,13 @@ impl<'a> Object<'a> {
         serde_json::from_str(str::from_utf8(line).or(Err(NOT_UTF8))?)
             .map(Object)
             .map_err(|e| match e.is_data() {
-                true => "this is not a JSON object".into(),
-                false => format!("this is not JSON: {e}").replace("at line 1 column", "at column"),
+                true => "this line is not a JSON object".into(),
+                false => format!("this line is not valid JSON: {e}")
+                    .replace("at line 1 column", "at column"),
             })
     }
 
-    /// Did `storelist --json` or `storeget --json` print it?
+    /// Returns true if the object has the fields that `storelist --json` or `storeget --json` prints.
     pub fn is_printed(&self) -> bool {
         self.is_listed() || self.has(&["key", "found", "version"])
     }
@@ -36,7 +39,7 @@ impl<'a> Object<'a> {
         names.iter().all(|name| self.0.contains_key(*name))
     }
 
-    /// The key of an object of our programs.
+    /// Returns the key of an object that was printed by `storeget`, `storelist` or `storedump`.
     pub fn key(&self) -> Result<Vec<u8>, String> {
         if let Some(digits) = self.member("key_hex")? {
             return from_hex(&digits);
@@ -48,7 +51,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The pair of the object. None for a key that `storeget` did not find.
+    /// Returns the pair in the object, or `None` if the object reports a key that `storeget` did not find.
     pub fn pair(&self, options: &ReadOptions) -> Parsed {
         let column = |at| options.columns.get(at).map(String::as_str);
         let key_name = column(0).unwrap_or("key");
@@ -66,7 +69,9 @@ impl<'a> Object<'a> {
             }
             None if self.is_listed() => {
                 return Err(
-                    "a listing has no values: `storeget --json --keys-from -` adds them".into(),
+                    "this is output of storelist, which has no values: pipe it through \
+                     `storeget --json --keys-from -` to add them"
+                        .into(),
                 );
             }
             None if self.is_printed() && self.required("found")? == b"false" => return Ok(None),
@@ -86,13 +91,16 @@ impl<'a> Object<'a> {
         }))
     }
 
-    /// The text of a string, or the JSON of anything else. None if it is missing or null.
+    /// Returns the content of a field: the text if it is a string, and its JSON source otherwise. Returns
+    /// `None` if the field is missing or null.
     fn member(&self, name: &str) -> Result<Option<Vec<u8>>, String> {
         match self.0.get(name).map(|member| member.get()) {
             None | Some("null") => Ok(None),
             Some(json) if json.starts_with('"') => match serde_json::from_str::<String>(json) {
                 Ok(text) => Ok(Some(text.into_bytes())),
-                Err(_) => Err(format!("{name:?} has a \\u escape that is no character")),
+                Err(_) => Err(format!(
+                    "the field {name:?} has a \\u escape that is not a valid character"
+                )),
             },
             Some(json) => Ok(Some(json.into())),
         }
@@ -100,13 +108,16 @@ impl<'a> Object<'a> {
 
     fn required(&self, name: &str) -> Result<Vec<u8>, String> {
         self.member(name)?.ok_or_else(|| match self.has(&[name]) {
-            true => format!("{name:?} is null"),
-            false => format!("there is no member {name:?}: name others with --columns KEY,VALUE"),
+            true => format!("the field {name:?} is null"),
+            false => format!(
+                "the object has no field {name:?}: use --columns KEY,VALUE to select other fields"
+            ),
         })
     }
 }
 
-/// Does the sample begin with JSON Lines, after comments? JSON in another layout is an error.
+/// Returns true if the sample starts with JSON Lines, ignoring comments. Returns an error if it starts with
+/// JSON in another layout, such as an array or an object that spans several lines.
 pub(super) fn begins(sample: &Sample) -> Result<bool, String> {
     let mut lines = sample.texts().into_iter().map(<[u8]>::trim_ascii);
     let first = lines.find(|line| !matches!(line, [b'#' | b'`' | b'/', ..]));
@@ -115,21 +126,23 @@ pub(super) fn begins(sample: &Sample) -> Result<bool, String> {
     };
     let convert = |what, filter| {
         Err(format!(
-            "this is {what}, not an object a line: `jq -c {filter}` converts it"
+            "the file contains {what}, but one JSON object per line is required: convert it with \
+             `jq -c {filter}`"
         ))
     };
     match (bracket, rest.trim_ascii()) {
-        (b'{', []) => convert("JSON over several lines", "."),
-        (b'[', [] | [b'{', ..] | [b']']) => convert("one JSON array", "'.[]'"),
-        (b'[', [b'"' | b'[', .., b']']) => {
-            Err("this is a JSON array, not an object with a key and a value".into())
-        }
+        (b'{', []) => convert("JSON that spans several lines", "."),
+        (b'[', [] | [b'{', ..] | [b']']) => convert("a single JSON array", "'.[]'"),
+        (b'[', [b'"' | b'[', .., b']']) => Err(
+            "the file contains JSON arrays, but each line must be an object with a key and a value"
+                .into(),
+        ),
         (b'{', [b'"', ..]) => Ok(true),
         _ => Ok(false),
     }
 }
 
-/// Appends the line of a pair to `lines`, with its newline.
+/// Appends a pair to `lines` as one JSON object, followed by a newline.
 pub(super) fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &mut Vec<u8>) {
     let member = |bytes, as_text, as_hex| match str::from_utf8(bytes) {
         Ok(text) => (as_text, quoted(text)),
@@ -141,7 +154,7 @@ pub(super) fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &
     lines.push(b'\n');
 }
 
-/// An object of these names, in this order, each with its JSON.
+/// Builds a JSON object from field names and values that are already JSON. The fields keep their order.
 pub(super) fn object_of(members: impl IntoIterator<Item = (impl AsRef<str>, String)>) -> Vec<u8> {
     let members = members
         .into_iter()
@@ -149,12 +162,12 @@ pub(super) fn object_of(members: impl IntoIterator<Item = (impl AsRef<str>, Stri
     format!("{{{}}}", Vec::from_iter(members).join(",")).into_bytes()
 }
 
-/// A text as a JSON string.
+/// Formats text as a JSON string, with quotes and escapes.
 pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Two hexadecimal digits for each byte.
+/// Formats bytes in hexadecimal, with two digits per byte.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits
@@ -166,5 +179,5 @@ pub(super) fn from_hex(digits: &[u8]) -> Result<Vec<u8>, String> {
     let digit = |digit: &u8| Some(char::from(*digit).to_digit(16)? as u8);
     let byte = |two: &[u8]| Some(digit(&two[0])? << 4 | digit(two.get(1)?)?);
     let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
-    bytes.ok_or_else(|| "hex needs two hexadecimal digits for each byte".into())
+    bytes.ok_or_else(|| "a hex field must consist of two hexadecimal digits per byte".into())
 }

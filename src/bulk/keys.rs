@@ -1,7 +1,8 @@
-//! `Keys`: reads a list of keys, one a line, for every program that takes keys from a file.
+//! Reads a list of keys, one per line. Every command that takes keys from a file uses this reader.
 //!
-//! The file may be gzipped, in UTF-8 or UTF-16, with any line ends. Spaces belong to a key. An empty line is
-//! the empty key, but empty lines after the last key are ignored: editors leave them.
+//! The file may be compressed with gzip, may be in UTF-8 or UTF-16, and may use any line endings. Spaces are
+//! part of a key. An empty line stands for the empty key. Empty lines after the last key are ignored, because
+//! editors often leave them there.
 
 use std::io::Read;
 
@@ -11,29 +12,33 @@ use super::text::Text;
 use super::tsv::{BadLine, decode_key, escape};
 use crate::error::Error;
 
-/// How a line stands for a key.
+/// How a line of the file is converted into a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Escapes {
-    /// As `storelist` prints it, also with `--long` or `--json`, or as `storeget --json` does.
+    /// Backslash escapes are decoded. A line may also be output of `storelist --long`, `storelist --json` or
+    /// `storeget --json`, in which case the key is extracted from it.
     Decoded,
-    /// The line is the key.
+    /// The bytes of the line are used as the key without any decoding.
     Literal,
 }
 
-/// The keys of a file, as they arrive. An error names its line, and is the last item.
+/// An iterator that yields the keys of a file as they are read. The iteration stops after the first error.
+/// An error about the content of the file includes the line number.
 pub struct Keys<'a> {
     lines: Lines<'a>,
     escapes: Escapes,
-    /// The number of the line that was returned last. Those between it and the one in `lines` are empty.
+    /// The number of the line whose key was returned last. `lines` may have read further ahead, in which case
+    /// all the lines in between are empty.
     returned: u64,
     has_ended: bool,
 }
 
 impl<'a> Keys<'a> {
-    /// Reads the start of `input`.
+    /// Opens a list of keys. Reads the start of `input` to detect its compression and encoding.
     ///
     /// # Errors
-    /// [`Error::Usage`] if it is no text; [`Error::Io`] if it cannot be read.
+    /// Returns [`Error::Usage`] if the input is not a supported kind of text file, and [`Error::Io`] if it
+    /// cannot be read.
     pub fn open(input: impl Read + 'a, escapes: Escapes) -> Result<Keys<'a>, Error> {
         let text = Text::open(input, None).map_err(unreadable)?;
         Ok(Keys {
@@ -46,7 +51,8 @@ impl<'a> Keys<'a> {
 
     fn read(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let lines = &mut self.lines;
-        // The first line counts even if it is empty: `storelist` may have found no other key.
+        // Read ahead to the next non-empty line, because empty lines at the end of the file are not keys. The
+        // first line counts even if it is empty, since the empty key may be the only key that `storelist` found.
         while lines.number == self.returned || lines.text.is_empty() && lines.number > 1 {
             if !lines.advance().map_err(unreadable)? {
                 return Ok(None);
@@ -74,12 +80,13 @@ impl Iterator for Keys<'_> {
     }
 }
 
-/// Appends a key to `line` so that [`Escapes::Decoded`] reads it.
+/// Appends a key to `line`, escaped so that [`Escapes::Decoded`] reads the same key back.
 pub fn encode(key: &[u8], line: &mut Vec<u8>) {
     let start = line.len();
     escape(key, line);
     if printed_object(&line[start..]).is_some() {
-        // Otherwise it would stand for the key that it names.
+        // The key looks like a line of JSON output. Escape its opening brace, or the reader would extract the
+        // `key` field from it.
         line.splice(start..=start, *b"\\x7b");
     }
 }
@@ -94,7 +101,9 @@ fn decode(line: &[u8]) -> Result<Vec<u8>, String> {
         _ => line,
     };
     decode_key(key).map(Vec::from).map_err(|bad| match bad {
-        BadLine::SecondTab => format!("{bad}; `cut -f1` prints the keys of a table"),
+        BadLine::SecondTab => {
+            format!("{bad}; if the file is a table, extract its keys with `cut -f1`")
+        }
         _ => bad.to_string(),
     })
 }

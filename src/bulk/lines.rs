@@ -1,4 +1,4 @@
-//! `Lines`: the numbered lines of a text, with the line ends of Unix, Windows or the old Mac, also mixed.
+//! Splits text into numbered lines. Lines may end with LF, CRLF or CR, and one file may mix these endings.
 
 use std::io::{self, BufRead, Cursor, ErrorKind, Read};
 
@@ -8,19 +8,20 @@ use super::text::invalid;
 use super::tsv::{BadLine, MAX_LINE};
 use crate::error::Error;
 
-/// A sample ends with the line in which it has reached so many bytes.
+/// The size limit of a sample in bytes. The line that reaches the limit is still included in full.
 const SAMPLE_SIZE: usize = 256 * 1024;
 
-/// Why a line is bad that should be text.
+/// The error message for a line that must be text but is not valid UTF-8.
 pub(super) const NOT_UTF8: &str =
-    "this is not UTF-8: name the encoding, as in --encoding windows-1252";
+    "this is not valid UTF-8: specify the file's encoding, for example --encoding windows-1252";
 
-/// The first lines of a file, from which its format is found out.
+/// The first lines of a file, which are used to detect its format.
 pub(super) struct Sample {
     bytes: Vec<u8>,
-    /// The lines before it.
+    /// The number of lines that were skipped before the sample.
     skipped: u64,
-    /// Has it neither carriage returns nor, as far as is known, a byte-order mark or an encoding?
+    /// True if the sample has no carriage returns. `Pairs::open` also sets this to false if the file has a
+    /// byte-order mark or an encoding other than UTF-8.
     pub is_unix: bool,
 }
 
@@ -32,21 +33,21 @@ impl Sample {
         }
     }
 
-    /// The lines that are not blank.
+    /// Returns the lines of the sample that are not blank.
     pub fn texts(&self) -> Vec<&[u8]> {
         let lines = self.bytes.split(|byte| matches!(byte, b'\r' | b'\n'));
         lines.filter(|line| !is_blank(line)).collect()
     }
 }
 
-/// Reads lines, and holds the last one.
+/// Reads one line at a time and holds the current line.
 pub(super) struct Lines<'a> {
     input: Box<dyn BufRead + 'a>,
-    /// The line without its end.
+    /// The current line, without its line ending.
     pub text: Vec<u8>,
-    /// Empty if the input ends in the line.
+    /// The ending of the current line. It is empty if the input ends in the middle of the line.
     pub end: &'static [u8],
-    /// That of the line that was read last, or could not be read, from 1.
+    /// The number of the current line, starting at 1. After an error, this is the line that could not be read.
     pub number: u64,
 }
 
@@ -60,8 +61,8 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// Reads the next line. Returns false at the end of the input. A line of more than [`MAX_LINE`] bytes is an
-    /// error, and is not read to its end: it may have none.
+    /// Reads the next line, and returns false at the end of the input. A line longer than [`MAX_LINE`] bytes is
+    /// an error. The rest of such a line is left unread, because it might never end.
     pub fn advance(&mut self) -> io::Result<bool> {
         self.text.clear();
         self.end = b"";
@@ -87,8 +88,8 @@ impl<'a> Lines<'a> {
         Ok(!self.text.is_empty() || !self.end.is_empty())
     }
 
-    /// Skips the first lines, and returns at most `count` of the next ones that are not blank. Those are read
-    /// again afterwards.
+    /// Skips the first `skipped` lines and returns a sample with at most `count` non-blank lines. The sampled
+    /// lines are put back, so later calls to `advance` read them again.
     pub fn sample(&mut self, skipped: u64, mut count: u64) -> io::Result<Sample> {
         while self.number < skipped && self.advance()? {}
         let (mut bytes, skipped) = (Vec::new(), self.number);
@@ -112,7 +113,7 @@ impl<'a> Lines<'a> {
         is_blank(&self.text)
     }
 
-    /// The error with the number of the line, if the file is at fault.
+    /// Adds the current line number to an error about the file's content. Returns other errors unchanged.
     pub fn located(&self, error: Error) -> Error {
         match error {
             Error::Usage(why) => Error::Usage(format!("line {}: {why}", self.number)),
@@ -125,7 +126,7 @@ impl<'a> Lines<'a> {
             match self.input.fill_buf() {
                 Ok([first, ..]) => return Ok(Some(*first)),
                 Ok([]) => {
-                    // A terminal says so only once.
+                    // A terminal reports the end of input only once, and a second read would block.
                     self.input = Box::new(io::empty());
                     return Ok(None);
                 }
@@ -140,7 +141,7 @@ fn is_blank(line: &[u8]) -> bool {
     line.iter().all(|byte| *byte == b' ')
 }
 
-/// Wrong usage if the file is at fault, a failure if the host is.
+/// Converts a read error. Invalid content becomes [`Error::Usage`], and any other failure becomes [`Error::Io`].
 pub(super) fn unreadable(error: io::Error) -> Error {
     match error.kind() {
         ErrorKind::InvalidData => Error::Usage(error.to_string()),

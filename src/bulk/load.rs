@@ -1,7 +1,7 @@
-//! `load`: writes the pairs of a file into a store.
+//! Imports the key-value pairs of a file into a store.
 //!
-//! Lines are read and written in batches, one after another, so the last line of a key wins. The
-//! client sends the pairs of a batch to all primaries at the same time.
+//! Lines are written in batches, and each batch completes before the next one starts. So if a key appears on
+//! several lines, the last line wins. The client sends the pairs of one batch to all primaries in parallel.
 
 use std::io::BufRead;
 use std::time::Duration;
@@ -20,84 +20,88 @@ use crate::store::types::unix_millis;
 use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
 
-/// The most lines in one batch, and their bytes: several messages.
+/// The maximum size of one batch, in lines and in bytes. A full batch is sent as several messages.
 const BATCH_LINES: usize = 50_000;
 const BATCH_SIZE: usize = 4 * 1024 * 1024;
 
-/// The lines of the first batch. The next ones have as many as the store wrote lately in [`BATCH_TIME`]: on
-/// a busy host a message of thousands of writes takes longer than a client waits for its reply.
+/// The number of lines in the first batch. Each later batch is sized to take about [`BATCH_TIME`] at the speed
+/// of the previous batch. A fixed size would not work, because on a busy host a message with thousands of
+/// writes takes longer than the client's timeout.
 const FIRST_LINES: usize = 100;
 const BATCH_TIME: Duration = Duration::from_secs(1);
 
-/// The most bad lines that are listed.
+/// The maximum number of bad lines that are reported individually.
 const MAX_LISTED: u64 = 20;
 
-/// Why a load ended early.
+/// The position and the cause of the error that stopped a load.
 #[derive(Debug)]
 pub struct Stopped {
-    /// The number of the malformed line, or of the first line of a failed write, from 1.
+    /// The number of the malformed line, or of the first line whose write failed. Numbers start at 1.
     pub line: u64,
     /// What is wrong with the line, or why the write failed.
     pub reason: Error,
 }
 
-/// What there is to say about a load that has reached the end of its input.
+/// Details about a completed load that the user should be warned about.
 #[derive(Debug, Default)]
 pub struct Loaded {
-    /// Lines that were skipped because their values have expired. Their keys are as they were.
+    /// The number of lines that were skipped because their values had expired. Their keys are left unchanged.
     pub expired: u64,
-    /// The key of the last line, if that has no newline.
+    /// The key on the last line, if that line does not end with a newline and so may have been truncated.
     pub unterminated: Option<Vec<u8>>,
 }
 
 impl Loaded {
-    /// Warns of lines that were skipped, and of a last one that may have been cut off.
+    /// Logs a warning if expired lines were skipped, and another if the last line may have been truncated.
     pub fn warn(&self) {
         if self.expired > 0 {
             let skipped = counted(self.expired, "line");
-            warn!("skipped {skipped}, whose values have expired: their keys are unchanged");
+            warn!(
+                "skipped {skipped} with an expiry time in the past; the affected keys were left unchanged"
+            );
         }
         if let Some(key) = &self.unterminated {
             warn!(
-                "the last line, of the key {}, has no newline: if the file was cut off, this key has a \
-                 wrong value, and what followed it is missing",
+                "the last line (key {}) does not end with a newline. If the file was truncated, this key \
+                 has an incomplete value and the lines after it are missing",
                 Key::new(key)
             );
         }
     }
 }
 
-/// The write of one line.
+/// The write that one line of the file requests.
 pub(crate) struct Line {
     number: u64,
     key: Vec<u8>,
-    /// None deletes the key.
+    /// The value to store, or `None` to delete the key.
     value: Option<Value>,
 }
 
 impl Line {
-    /// Its bytes in a dump, but for escapes.
+    /// Returns the number of bytes that this pair takes up in a dump, not counting escapes.
     pub fn size(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + "\t\n".len()
     }
 }
 
-/// Writes every pair of a dump into the store, but for those whose values have expired. Blocks until all
-/// are stored. The progress counts the lines that are stored and their bytes. Logs what [`Loaded::warn`]
-/// does.
+/// Writes every pair of a dump into the store, except for pairs that have already expired. Blocks until all
+/// pairs are stored, and then logs the warnings of [`Loaded::warn`]. `progress` counts the stored lines and
+/// their bytes.
 ///
 /// # Errors
-/// Why the load ended early. The lines before are stored; the file may be loaded again.
+/// Returns [`Stopped`] if a line is malformed or a write fails. All earlier lines have been stored, and it is
+/// safe to load the file again.
 pub fn load(client: &RingClient, input: impl BufRead, progress: &Progress) -> Result<(), Stopped> {
     let loaded = load_quietly(client, input, progress)?;
     loaded.warn();
     Ok(())
 }
 
-/// [`load`] without a log.
+/// Works like [`load`], but returns the warnings to the caller instead of logging them.
 ///
 /// # Errors
-/// As for [`load`].
+/// Fails in the same cases as [`load`].
 pub fn load_quietly(
     client: &RingClient,
     input: impl BufRead,
@@ -107,7 +111,7 @@ pub fn load_quietly(
     store(client, &mut writes, progress).map(|()| writes.loaded())
 }
 
-/// Makes all writes, in batches.
+/// Sends all the writes to the store, one batch after another.
 pub(crate) fn store(
     client: &RingClient,
     writes: &mut Writes<'_>,
@@ -144,23 +148,23 @@ pub(crate) fn store(
     }
 }
 
-/// The most lines of the next batch if so many took so long.
+/// Returns the line limit for the next batch, given that the previous batch wrote `lines` lines in `time`.
 fn next_limit(lines: usize, time: Duration) -> usize {
     let speed = lines as f64 / time.as_secs_f64().max(0.001);
     let limit = speed * BATCH_TIME.as_secs_f64();
     (limit as usize).min(lines * 4).clamp(1, BATCH_LINES)
 }
 
-/// The writes that a file asks for, and what is left out of it.
+/// Turns the pairs of a file into writes, and counts the lines that are skipped.
 pub(crate) struct Writes<'a> {
     pub pairs: Pairs<'a>,
-    /// Otherwise a bad line is an error.
+    /// If true, bad lines are counted and skipped. If false, the first bad line is an error.
     pub skips_bad: bool,
     deletes_expired: bool,
-    /// How far this host's clock is ahead, in milliseconds.
+    /// How far this host's clock is ahead of the cluster's clocks, in milliseconds.
     clock_error: i64,
     expired: u64,
-    /// The bad lines so far, and the messages of the first ones.
+    /// The number of bad lines so far. `listed` holds the messages for the first [`MAX_LISTED`] of them.
     pub bad: u64,
     listed: Vec<String>,
 }
@@ -178,7 +182,7 @@ impl<'a> Writes<'a> {
         }
     }
 
-    /// None at the end of the input.
+    /// Returns the next write, or `None` at the end of the input.
     pub fn next(&mut self) -> Result<Option<Line>, Error> {
         while let Some(row) = self.pairs.next()? {
             let number = self.pairs.line;
@@ -214,7 +218,7 @@ impl<'a> Writes<'a> {
         }
     }
 
-    /// Logs the first bad lines.
+    /// Logs the first [`MAX_LISTED`] bad lines, and the number of bad lines beyond that limit.
     pub fn list_bad(&self) {
         self.listed.iter().for_each(|bad| warn!("{bad}"));
         if self.bad > MAX_LISTED {
@@ -222,7 +226,7 @@ impl<'a> Writes<'a> {
         }
     }
 
-    /// Logs all that was left out.
+    /// Logs warnings about all the lines that were skipped.
     pub fn warn(&self) {
         self.list_bad();
         if self.bad > 0 {
@@ -230,7 +234,7 @@ impl<'a> Writes<'a> {
         }
         if self.pairs.empty > 0 {
             warn!(
-                "skipped {} without a pair",
+                "skipped {} without a key-value pair",
                 counted(self.pairs.empty, "line")
             );
         }
@@ -238,13 +242,13 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Bytes of lines.
+/// Returns the total size of the lines in bytes.
 fn size_of(lines: &[Line]) -> usize {
     lines.iter().map(Line::size).sum()
 }
 
-/// Writes the pairs of lines. Returns those that got no result in time, unless it was only one: then the
-/// store does not answer at all.
+/// Writes one batch. Returns the lines whose writes timed out, so that the caller can retry them in a smaller
+/// batch. If a batch of a single line times out, the store is not responding at all, and the load stops.
 fn write(
     client: &RingClient,
     mut lines: Vec<Line>,
@@ -261,7 +265,8 @@ fn write(
             return Ok(Vec::new());
         }
         Err(Unwritten::Late(late)) if lines.len() > 1 && late.may_be_slow() => {
-            // Otherwise one that is still on its way could replace a later line of its key.
+            // Wait until the timed-out writes cannot take effect any more. Otherwise a write that is still in
+            // flight could overwrite the value from a later line with the same key.
             thread::sleep(late.until.saturating_duration_since(Instant::now()));
             let mut indexes = 0..lines.len();
             let mut is_late = || late.indexes.binary_search(&indexes.next()?).ok();

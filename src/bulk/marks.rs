@@ -1,14 +1,17 @@
-//! `Mark`: the first and the last line of `storedump --end`.
+//! The begin and end markers that `storedump --end` writes, so that a truncated dump can be detected.
 //!
-//! A file that was cut off has lost its last line, so the first one has to announce it. Neither has a tab, a
-//! comma outside JSON, or a key: no pair looks like them.
+//! A truncated file has lost its end marker, so the begin marker is needed to tell the reader to expect one.
+//! A marker cannot be mistaken for a pair. The TSV and CSV markers contain no tab or comma, and the JSON
+//! markers have no `key` field.
 //!
-//! A dump has format 1. One that today's programs would misread must begin with `# storedump: format 2`,
-//! which they refuse. Write that line only where the new format is needed, and keep reading format 1.
+//! Dumps use format 1. If a future format would be misread by this version, its dumps must start with the
+//! line `# storedump: format 2`, which this version rejects. Write that line only in dumps that need the new
+//! format, and keep the ability to read format 1.
 
 use crate::plural::counted;
 
-/// The first line, and what is before and after the number in the last one: in tables, and in JSON.
+/// The marker texts for tables and for JSON. Each entry holds the begin marker, followed by the parts of the
+/// end marker that come before and after the number of pairs.
 const FORMS: [[&str; 3]; 2] = [
     ["# storedump: begin", "# storedump: end of ", " pairs"],
     [
@@ -18,12 +21,13 @@ const FORMS: [[&str; 3]; 2] = [
     ],
 ];
 
-/// Refuses the line by which a dump announces a newer format.
+/// Returns an error if the line announces a dump format that is newer than this version can read.
 pub(super) fn check_format(line: &[u8]) -> Result<(), String> {
     let number = line.strip_prefix(b"# storedump: format ");
     match number.and_then(|number| str::from_utf8(number).ok()?.parse::<u32>().ok()) {
         Some(format @ 2..) => Err(format!(
-            "the dump has format {format}; this version reads format 1: use a newer one"
+            "the dump has format {format}, but this version can only read format 1: use a newer version \
+             of storeload"
         )),
         _ => Ok(()),
     }
@@ -32,7 +36,7 @@ pub(super) fn check_format(line: &[u8]) -> Result<(), String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mark {
     Begin,
-    /// With the number of pairs.
+    /// The end marker, with the number of pairs in the dump.
     End(u64),
 }
 
@@ -58,27 +62,27 @@ impl Mark {
     }
 }
 
-/// Compares the marks of a file with its rows. Several dumps may follow each other.
+/// Checks that the number of rows in a dump matches its markers. A file may contain several dumps in a row.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// Since the last mark, bad ones included.
+    /// The number of rows since the last marker, including bad rows.
     pub rows: u64,
-    /// A last line was announced, and has not come yet.
+    /// True if a begin marker has been read and its end marker has not.
     pub awaits_end: bool,
 }
 
 impl Tally {
-    /// Takes a mark, or none at the end of the file.
+    /// Checks a marker against the rows counted so far, and resets the count. Pass `None` at the end of the file.
     pub fn check(&mut self, mark: Option<Mark>) -> Result<(), String> {
         let Tally { rows, awaits_end } = std::mem::take(self);
         self.awaits_end = mark == Some(Mark::Begin);
         let found = counted(rows, "pair");
         match mark {
             Some(Mark::End(pairs)) if pairs != rows => Err(format!(
-                "the dump has {found}, but its last line counts {pairs}"
+                "the dump contains {found}, but its end marker says that it should contain {pairs}"
             )),
             Some(Mark::Begin) | None if awaits_end => Err(format!(
-                "the dump was cut off after {found}: its last line is missing"
+                "the dump was truncated after {found}: its end marker is missing"
             )),
             _ => Ok(()),
         }

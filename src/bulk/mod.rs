@@ -1,10 +1,12 @@
-//! Copies files of pairs into a store and out of it, and reads lists of keys.
+//! Imports key-value pairs from files into a store, exports them to files, and reads lists of keys.
 //!
-//! A file is read in layers, each as a stream: `text` removes gzip and the encoding, `lines` splits it, `table`
-//! or `json` reads a pair, and `pairs` puts these together. [`load`] writes the pairs into a store, and [`keys`]
-//! reads a list from the same lines.
+//! A file is read as a stream that passes through several layers. `text` decompresses gzip and converts the
+//! encoding to UTF-8, `lines` splits the text into lines, and `table` or `json` parses the lines into pairs.
+//! `pairs` combines these layers. [`load`] writes the pairs into a store, and [`keys`] uses the first two
+//! layers to read a list of keys.
 //!
-//! [`dump`] writes a file, by default in the format of [`tsv`]. [`progress`] counts.
+//! [`dump`] exports a store to a file, by default in the format that [`tsv`] defines. [`progress`] shows how
+//! far an import or an export has got.
 
 pub mod dump;
 pub(crate) mod format;

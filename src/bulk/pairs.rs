@@ -1,8 +1,8 @@
-//! `Pairs`: the pairs of a file in any format, and its bad lines.
+//! Reads key-value pairs from a file in any supported format, and explains what is wrong with bad lines.
 
 use std::io::{BufRead, Read};
 
-use super::format::{Format, Pair, Parsed, ReadOptions};
+use super::format::{BadRow, Format, Pair, ReadOptions};
 use super::json::{self, Object};
 use super::lines::{Lines, Sample, unreadable};
 use super::marks::{Mark, Tally, check_format};
@@ -22,20 +22,21 @@ pub(crate) struct Pairs<'a> {
     lines: Lines<'a>,
     parser: Parser,
     tally: Tally,
-    /// The number of the line in which the last row begins, from 1.
+    /// The number of the line on which the most recent row starts. Numbers start at 1.
     pub line: u64,
-    /// How the file is read, in words.
+    /// A description of the detected format, for the user.
     pub description: String,
-    /// What may not be meant as it is read.
+    /// Warnings about parts of the file that may be read differently from what the user intends.
     pub warnings: Vec<String>,
-    /// Rows of bare separators, and objects of keys that were not found.
+    /// The number of rows without a pair. These are rows that consist only of separators, and JSON objects for
+    /// keys that `storeget` did not find.
     pub empty: u64,
-    /// The key of the last line, if that may have been cut off.
+    /// The key on the last line, if that line does not end with a newline and so may have been truncated.
     pub unterminated: Option<Vec<u8>>,
 }
 
 impl<'a> Pairs<'a> {
-    /// The pairs of a file that is known to have the format of a dump.
+    /// Opens a file that is known to be a TSV dump, without detecting its format.
     pub fn of_dump(input: impl BufRead + 'a) -> Pairs<'a> {
         Pairs::new(
             Lines::new(input),
@@ -56,10 +57,11 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    /// Finds out the format from the first `sampled` lines.
+    /// Opens a file and detects its format from the first `sampled` lines.
     ///
     /// # Errors
-    /// [`Error::Usage`] if it is ambiguous or unknown; [`Error::Io`] if the input cannot be read.
+    /// Returns [`Error::Usage`] if the format is ambiguous or unknown, and [`Error::Io`] if the input cannot
+    /// be read.
     pub fn open(
         input: impl Read + 'a,
         options: &ReadOptions,
@@ -83,15 +85,17 @@ impl<'a> Pairs<'a> {
         })
     }
 
-    /// Is each line read as one of a dump? Then the description is no news.
+    /// Returns true if every line is parsed as a line of a TSV dump. This is the default format, so the user
+    /// does not need to see its description.
     pub fn is_like_dump(&self) -> bool {
         matches!(&self.parser, Parser::TableReader(table) if table.is_like_dump())
     }
 
-    /// The next pair, or why the next row is bad. None at the end.
+    /// Returns the next pair, or a message that explains why the next row is bad. Returns `None` at the end of
+    /// the file.
     ///
     /// # Errors
-    /// The rest of the file cannot be read.
+    /// An error means that the rest of the file cannot be read. After a bad row, reading can continue.
     pub fn next(&mut self) -> Result<Option<Result<Pair, String>>, Error> {
         loop {
             self.line = self.lines.number + 1;
@@ -110,12 +114,13 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    fn read_row(&mut self) -> Result<Parsed, Error> {
+    /// Parses the row that starts on the current line. The inner error is the message for a bad row.
+    fn read_row(&mut self) -> Result<Result<Option<Pair>, String>, Error> {
         let mut may_be_cut = false;
         let parsed = match &mut self.parser {
-            Parser::Json(options) => {
-                Object::parse(&self.lines.text).and_then(|object| object.pair(options))
-            }
+            Parser::Json(options) => Object::parse(&self.lines.text)
+                .map_err(BadRow::from)
+                .and_then(|object| object.pair(options)),
             Parser::TableReader(table) => {
                 let parsed = table.read(&mut self.lines).map_err(unreadable)?;
                 if self.line <= table.top {
@@ -126,8 +131,8 @@ impl<'a> Pairs<'a> {
             }
         };
         self.tally.rows += 1;
-        let bad = match &parsed {
-            Err(why) => self.explained(why),
+        let bad = match parsed {
+            Err(why) => self.explained(&why),
             Ok(Some(pair)) if pair.key.len() > MAX_KEY => {
                 BadLine::LongKey(pair.key.len()).to_string()
             }
@@ -135,34 +140,36 @@ impl<'a> Pairs<'a> {
                 BadLine::LongValue(pair.value.len()).to_string()
             }
             Ok(_) if may_be_cut && self.tally.awaits_end => {
-                "the dump was cut off in this line".into()
+                "the dump was truncated in the middle of this line".into()
             }
             Ok(pair) => {
                 self.empty += u64::from(pair.is_none());
-                self.unterminated = pair
-                    .as_ref()
-                    .filter(|_| may_be_cut)
-                    .map(|pair| pair.key.clone());
-                return Ok(parsed);
+                self.unterminated = match &pair {
+                    Some(pair) if may_be_cut => Some(pair.key.clone()),
+                    _ => None,
+                };
+                return Ok(Ok(pair));
             }
         };
         Ok(Err(bad))
     }
 
-    /// Why the last row is bad, with the likely cause.
-    fn explained(&self, why: &str) -> String {
+    /// Returns the message for the most recent bad row, with a hint about the likely cause.
+    fn explained(&self, why: &BadRow) -> String {
         let Lines {
             text, end, number, ..
         } = &self.lines;
         match &text[..] {
-            [b'`', b'`', b'`', ..] => "this is a code fence of Markdown: remove it".into(),
-            _ if *number > self.line => format!("{why}; the row ends in line {number}"),
-            _ if end.is_empty() => format!("{why}; was the file cut off in this line?"),
-            [b'#', ..] | [b'/', b'/', ..] => format!("{why}; is it a comment?"),
-            _ if self.tally.rows == 1 && why.ends_with("a key and a value") => {
-                format!("{why}; if it is a title, give --skip-lines {number}")
+            [b'`', b'`', b'`', ..] => {
+                "this line is a Markdown code fence: remove it from the file".into()
             }
-            _ => why.into(),
+            _ if *number > self.line => format!("{why}; this row continues until line {number}"),
+            _ if end.is_empty() => format!("{why}; the file may have been truncated in this line"),
+            [b'#', ..] | [b'/', b'/', ..] => format!("{why}; if this line is a comment, remove it"),
+            _ if self.tally.rows == 1 && matches!(why, BadRow::NoSeparator { .. }) => {
+                format!("{why}; if this line is a title, use --skip-lines {number}")
+            }
+            _ => why.to_string(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `Progress`: how far a load or a dump is, shown as a bar on a terminal.
+//! Tracks the progress of a load or a dump, and shows it as a progress bar on a terminal.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -7,26 +7,27 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::plural::counted;
 
-/// How often the bar is drawn, if nothing changes.
+/// How often the bar is redrawn while there is no progress.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The bar and, if the total is unknown, what is shown instead.
-const BAR: &str = "[{bar:30}] {percent:>3} %  {msg} in {elapsed}, {eta} to go";
+/// The templates for the progress line. `NO_BAR` is used when the total amount of work is unknown.
+const BAR: &str = "[{bar:30}] {percent:>3} %  {msg} in {elapsed}, {eta} remaining";
 const NO_BAR: &str = "{spinner} {msg} in {elapsed}";
 
-/// Counts work that is done. Shared by threads.
+/// Counts the keys and the work that are done. It can be shared between threads.
 #[derive(Debug)]
 pub struct Progress {
     keys: AtomicU64,
-    /// The line of a file up to which all is stored.
+    /// All lines of the input file up to this line number have been stored.
     line: AtomicU64,
     bar: ProgressBar,
 }
 
 impl Progress {
-    /// Progress towards `total`, in any unit. None if it is unknown.
+    /// Creates a counter for `total` units of work. The caller chooses the unit, and passes `None` if the
+    /// total is unknown.
     pub fn of(total: Option<u64>) -> Progress {
-        // Drawn to stderr, if that is a terminal.
+        // The bar is drawn on stderr, and only if stderr is a terminal.
         let bar = total.map_or_else(ProgressBar::no_length, ProgressBar::new);
         let style = ProgressStyle::with_template(if total.is_some() { BAR } else { NO_BAR });
         if let Ok(style) = style {
@@ -36,14 +37,14 @@ impl Progress {
         Progress { keys, line, bar }
     }
 
-    /// Adds keys that are done, and the work for them in the unit of the total.
+    /// Records that `keys` more keys and `done` more units of work are complete.
     pub fn add(&self, keys: usize, done: usize) {
         let keys = self.keys.fetch_add(keys as u64, Relaxed) + keys as u64;
         self.bar.set_message(counted(keys, "key"));
         self.bar.inc(done as u64);
     }
 
-    /// The keys that are done.
+    /// Returns the number of keys that are complete.
     pub fn keys(&self) -> u64 {
         self.keys.load(Relaxed)
     }
@@ -52,12 +53,12 @@ impl Progress {
         self.line.store(line, Relaxed);
     }
 
-    /// The line of a file up to which all is stored.
+    /// Returns the line number up to which all lines of the input file have been stored.
     pub(crate) fn line(&self) -> u64 {
         self.line.load(Relaxed)
     }
 
-    /// Runs `body`. If stderr is a terminal, shows the progress there meanwhile.
+    /// Runs `body` and returns its result. While it runs, the progress is shown if stderr is a terminal.
     pub fn shown_while<T>(&self, body: impl FnOnce() -> T) -> T {
         if !self.bar.is_hidden() {
             self.bar.enable_steady_tick(INTERVAL);

@@ -1,44 +1,52 @@
-//! `Text`: the bytes of a file without its compression, its byte-order mark and its encoding.
+//! Decompresses a file, removes its byte-order mark and converts its encoding to UTF-8.
 //!
-//! The first bytes decide, not the name: stdin has none. UTF-8 is passed on unchecked, because keys and
-//! values may be any bytes. Nothing is ever replaced: what cannot be decoded is an error.
+//! Compression and encoding are detected from the first bytes, because stdin has no file name to go by. UTF-8
+//! input is passed on without validation, because keys and values may be arbitrary bytes. In other encodings,
+//! bytes that cannot be decoded cause an error and are never replaced by a substitute character.
 
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 
-/// The most bytes that are looked at.
+/// The maximum number of bytes that are inspected to detect compression and encoding.
 const HEAD: usize = 1024;
 
-/// Bytes that are read at once.
+/// The size of the read buffers in bytes.
 const BUFFER: usize = 64 * 1024;
 
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 
-/// How files begin that are not read, and what they are. No dump begins so.
+/// The signatures of unsupported file types, each with a description and advice for the user. No dump starts
+/// with one of these signatures.
 const UNSUPPORTED: [(&[u8], &str); 6] = [
     (
         b"PK\x03\x04",
-        "a workbook or a zip archive: save it as CSV, or unpack it",
+        "a spreadsheet workbook or a zip archive: save it as CSV, or unpack it first",
     ),
-    (b"\xd0\xcf\x11\xe0", "a workbook: save it as CSV"),
-    (b"\x28\xb5\x2f\xfd", "compressed by zstd: unpack it"),
-    (b"\xfd7zXZ\0", "compressed by xz: unpack it"),
-    (b"\xff\xfe\0\0", "in UTF-32: save it as UTF-8"),
-    (b"\0\0\xfe\xff", "in UTF-32: save it as UTF-8"),
+    (
+        b"\xd0\xcf\x11\xe0",
+        "a spreadsheet workbook: save it as CSV first",
+    ),
+    (
+        b"\x28\xb5\x2f\xfd",
+        "compressed with zstd: decompress it first",
+    ),
+    (b"\xfd7zXZ\0", "compressed with xz: decompress it first"),
+    (b"\xff\xfe\0\0", "encoded in UTF-32: save it as UTF-8 first"),
+    (b"\0\0\xfe\xff", "encoded in UTF-32: save it as UTF-8 first"),
 ];
 
-/// The text of a file.
+/// The decompressed and decoded content of a file.
 pub(super) struct Text<'a> {
     pub bytes: Box<dyn BufRead + 'a>,
     is_gzipped: bool,
-    /// None for UTF-8 without a byte-order mark.
+    /// The encoding of the file, or `None` for UTF-8 without a byte-order mark.
     pub encoding: Option<&'static Encoding>,
 }
 
 impl<'a> Text<'a> {
-    /// Reads the start of `input`. Its encoding is found out unless it is `given`.
+    /// Opens `input` and reads its first bytes. The encoding is detected unless the caller has `given` one.
     pub fn open(input: impl Read + 'a, given: Option<&'static Encoding>) -> io::Result<Text<'a>> {
         let mut rest: Box<dyn Read + 'a> = Box::new(input);
         let mut head = read_head(&mut rest)?;
@@ -53,7 +61,8 @@ impl<'a> Text<'a> {
         if let (Some((_, what)), None) = (unsupported, given) {
             return Err(invalid(format!("the file is {what}")));
         }
-        // A mark knows better than the user, unless the bytes are to be taken as they are.
+        // A byte-order mark overrides the encoding that the user gave. The exception is UTF-8, with which the
+        // user asks for the bytes to be read unchanged.
         let mark = Encoding::for_bom(&head).filter(|(of, _)| given != Some(UTF_8) || *of == UTF_8);
         let encoding = match (mark, given) {
             (Some((encoding, length)), _) => {
@@ -84,7 +93,8 @@ impl<'a> Text<'a> {
         })
     }
 
-    /// What is special about it, each part after a semicolon.
+    /// Describes the encoding and the compression, as in "; UTF-16LE; gzipped". Returns an empty string for an
+    /// uncompressed UTF-8 file without a byte-order mark.
     pub fn describe(&self) -> String {
         let encoding = self
             .encoding
@@ -93,13 +103,14 @@ impl<'a> Text<'a> {
     }
 }
 
-/// The first bytes. Does not wait for more than a line of plain text: somebody may be typing.
+/// Reads up to [`HEAD`] bytes from the start of the input. For plain text it stops waiting after the first
+/// line, because a person may be typing the input.
 fn read_head(input: &mut Box<dyn Read + '_>) -> io::Result<Vec<u8>> {
     let (mut head, mut bytes) = (Vec::new(), [0; HEAD]);
     while head.len() < HEAD && (!head.contains(&b'\n') || head.contains(&0)) {
         match input.read(&mut bytes[head.len()..]) {
             Ok(0) => {
-                // A terminal says so only once.
+                // A terminal reports the end of input only once, and a second read would block.
                 *input = Box::new(io::empty());
                 break;
             }
@@ -110,8 +121,11 @@ fn read_head(input: &mut Box<dyn Read + '_>) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// The UTF-16 in which a quarter of the characters are ASCII, with most tabs and newlines among them.
-/// Without a tab or a line end it takes three quarters: names that end with zero bytes can have half.
+/// Detects UTF-16 that has no byte-order mark, and returns its byte order.
+///
+/// The bytes count as UTF-16 if more than a quarter of the 16-bit units are ASCII characters, and these units
+/// include most of the tab and newline bytes. If there is no tab or line ending, more than three quarters must
+/// be ASCII, because in a list of NUL-terminated names half of the units can look like ASCII.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let breaks = |bytes: &[u8]| bytes.iter().filter(|byte| b"\t\n".contains(byte)).count();
     let has_break = head.iter().any(|byte| b"\t\n\r".contains(byte));
@@ -126,29 +140,31 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     fits(0).then_some(UTF_16LE).or(fits(1).then_some(UTF_16BE))
 }
 
-/// An error in the content of a file, not in reading it.
+/// Creates an error that blames the content of the file, as opposed to a failure to read it.
 pub(super) fn invalid(message: String) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, message)
 }
 
-/// Unpacks gzip, with errors that say so.
+/// Decompresses gzip, and reports decompression failures as errors in the content of the file.
 struct Unzipped<R>(MultiGzDecoder<R>);
 
 impl<R: Read> Read for Unzipped<R> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         self.0.read(bytes).map_err(|e| match e.raw_os_error() {
             Some(_) => e,
-            None => invalid(format!("the gzip file is cut off or damaged: {e}")),
+            None => invalid(format!("the gzip file is truncated or corrupt: {e}")),
         })
     }
 }
 
-/// Turns an encoding into UTF-8. Needs a buffer with room for a character.
+/// Converts text from another encoding to UTF-8. The buffer passed to `read` must have room for at least one
+/// character.
 struct Decoded<R> {
     input: R,
     decoder: Decoder,
     has_ended: bool,
-    /// Reported after the text before it, so that the error has the right line.
+    /// True once invalid input has been found. The text before it is returned first, so that the error is
+    /// reported with the correct line number.
     is_malformed: bool,
 }
 
@@ -171,7 +187,7 @@ impl<R: BufRead> Read for Decoded<R> {
         }
         let name = self.decoder.encoding().name();
         Err(invalid(format!(
-            "this is not {name}: the file is cut off, or has another encoding"
+            "this is not valid {name}: the file is truncated or uses a different encoding"
         )))
     }
 }

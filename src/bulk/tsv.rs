@@ -1,13 +1,15 @@
-//! Key-value pairs as lines of text: the key, a tab and the value, ended by a newline. If the value
-//! expires, a tab, `expires=` and the time follow it, in milliseconds since 1970.
+//! The default dump format, which stores one key-value pair per line.
 //!
-//! UTF-8 text stays readable, and any bytes can be represented. Tab, newline, carriage return
-//! and backslash are escaped as `\t`, `\n`, `\r` and `\\`; other control characters, byte-order
-//! marks, and bytes that are not UTF-8, as `\x` with two hexadecimal digits.
+//! A line consists of the key, a tab, the value and a newline. If the value expires, it is followed by another
+//! tab, `expires=` and the expiry time in milliseconds since 1970.
 //!
-//! The decoder also accepts unescaped bytes that are not UTF-8, and an escape for any byte. It
-//! rejects what is ambiguous: a second tab, a carriage return, a byte-order mark at the start of a
-//! line, and an unknown escape.
+//! UTF-8 text stays readable, and arbitrary bytes can be represented. Tab, newline, carriage return and
+//! backslash are escaped as `\t`, `\n`, `\r` and `\\`. Other control characters, byte-order marks and bytes
+//! that are not valid UTF-8 are escaped as `\x` followed by two hexadecimal digits.
+//!
+//! The decoder also accepts invalid UTF-8 that is not escaped, and a `\x` escape for any byte. It rejects
+//! input that would be ambiguous: a second tab, a carriage return, a byte-order mark at the start of a line,
+//! and an unknown escape.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read};
@@ -17,56 +19,59 @@ use crate::store::limits::{MAX_KEY, MAX_VALUE};
 /// The length of the longest escape of one byte: `\xff`.
 const MAX_ESCAPE: usize = 4;
 
-/// What is before the time at which a value expires, and the most digits of that.
+/// The text that precedes an expiry time, and the maximum number of characters in that time.
 const EXPIRES: &str = "\texpires=";
 const MAX_DIGITS: usize = 20;
 
-/// The longest line of a pair, without its newline.
+/// The maximum length of a line in bytes, not counting its newline.
 pub const MAX_LINE: usize = (MAX_KEY + MAX_VALUE) * MAX_ESCAPE + 1 + EXPIRES.len() + MAX_DIGITS;
 
 /// A byte-order mark, which some editors put at the start of a file.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// A key with its value, and when that expires, if it does. Borrowed from the line unless they have
-/// escapes.
+/// A key, its value, and the expiry time if the value has one. The key and the value are borrowed from the
+/// line unless they contain escapes.
 pub type Pair<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>, Option<i64>);
 
-/// Why a line is not a pair.
+/// The reason why a line could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadLine {
-    /// It is longer than [`MAX_LINE`].
-    #[error("longer than {MAX_LINE} bytes, the maximum for a pair")]
+    /// The line is longer than [`MAX_LINE`].
+    #[error("the line is longer than the limit of {MAX_LINE} bytes")]
     TooLong,
-    /// It has no tab.
+    /// The line has no tab.
     #[error("there is no tab between a key and a value")]
     NoTab,
-    /// It has more than one tab.
-    #[error("there is a second tab: in a key or a value, write \\t")]
+    /// The line has a second tab that does not introduce an expiry time.
+    #[error("there is a second tab: write \\t for a tab inside a key or a value")]
     SecondTab,
-    /// It starts with a byte-order mark.
+    /// The line starts with a byte-order mark.
     #[error(
-        "there is a byte-order mark: save the file as UTF-8 without it, or write \\xef\\xbb\\xbf"
+        "there is a byte-order mark at the start of the line: save the file as UTF-8 without one, or \
+         write \\xef\\xbb\\xbf if it is part of the key"
     )]
     ByteOrderMark,
-    /// It has a carriage return.
-    #[error("there is a carriage return: end lines with a newline only, or write \\r")]
-    CarriageReturn,
-    /// These bytes after a backslash are not an escape.
+    /// The line contains a carriage return that is not escaped.
     #[error(
-        "\"\\{}\" is not an escape; escapes are \\t, \\n, \\r, \\\\ and \\x with two \
+        "there is a carriage return: use Unix line endings, or write \\r if it is part of the data"
+    )]
+    CarriageReturn,
+    /// A backslash is followed by these bytes, which do not form a valid escape.
+    #[error(
+        "\"\\{}\" is not an escape; the valid escapes are \\t, \\n, \\r, \\\\, and \\x followed by two \
          hexadecimal digits",
         .0.escape_ascii()
     )]
     Escape(Vec<u8>),
-    /// The key has this length, which is more than [`MAX_KEY`].
-    #[error("a key of {0} bytes; at most {MAX_KEY} are accepted")]
+    /// The key is longer than [`MAX_KEY`]. The field is its length in bytes.
+    #[error("the key is {0} bytes long, but the limit is {MAX_KEY} bytes")]
     LongKey(usize),
-    /// The value has this length, which is more than [`MAX_VALUE`].
-    #[error("a value of {0} bytes; at most {MAX_VALUE} are accepted")]
+    /// The value is longer than [`MAX_VALUE`]. The field is its length in bytes.
+    #[error("the value is {0} bytes long, but the limit is {MAX_VALUE} bytes")]
     LongValue(usize),
 }
 
-/// Appends the line of a pair to `lines`, with its newline.
+/// Appends a pair to `lines` as one line, including the newline.
 pub fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &mut Vec<u8>) {
     escape(key, lines);
     lines.push(b'\t');
@@ -77,7 +82,7 @@ pub fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &mut Vec
     lines.push(b'\n');
 }
 
-/// Appends the escaped bytes, which are text, to `line`.
+/// Escapes `bytes` and appends them to `line`. The appended bytes are always valid UTF-8.
 pub fn escape(bytes: &[u8], line: &mut Vec<u8>) {
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\\';
     if bytes.iter().all(is_plain) {
@@ -97,10 +102,10 @@ pub fn escape(bytes: &[u8], line: &mut Vec<u8>) {
     }
 }
 
-/// The pair of a line, which is given without its newline.
+/// Decodes a line into a pair. The line must not include its newline.
 ///
 /// # Errors
-/// The line is not a pair.
+/// Returns a [`BadLine`] if the line is not a valid pair.
 pub fn decode(line: &[u8]) -> Result<Pair<'_>, BadLine> {
     if line.len() > MAX_LINE {
         return Err(BadLine::TooLong);
@@ -115,7 +120,7 @@ pub fn decode(line: &[u8]) -> Result<Pair<'_>, BadLine> {
     Ok((key, value, expires_at))
 }
 
-/// A value and the time after it, if there is one.
+/// Splits the text after a key into the value and the expiry time, if there is one.
 pub(super) fn split_time(text: &[u8]) -> (&[u8], Option<i64>) {
     let last = text.iter().rposition(|byte| *byte == b'\t');
     let (value, rest) = text.split_at(last.unwrap_or(text.len()));
@@ -126,10 +131,10 @@ pub(super) fn split_time(text: &[u8]) -> (&[u8], Option<i64>) {
     }
 }
 
-/// The key of a line that has only a key, given without its newline.
+/// Decodes a line that contains only a key. The line must not include its newline.
 ///
 /// # Errors
-/// The line is not a key.
+/// Returns a [`BadLine`] if the line is not a valid key.
 pub fn decode_key(line: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
     if line.starts_with(BYTE_ORDER_MARK) {
         return Err(BadLine::ByteOrderMark);
@@ -147,7 +152,7 @@ pub fn decode_key(line: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
 /// of a longer line unread.
 ///
 /// # Errors
-/// The reader's.
+/// Returns any error from reading `input`.
 pub fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
     let read = input.take(MAX_LINE as u64 + 1).read_until(b'\n', line)?;
@@ -178,7 +183,8 @@ pub(super) fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
     Ok(bytes.into())
 }
 
-/// The byte of an escape, which is given without its backslash, and what follows the escape.
+/// Decodes the escape at the start of `escape`, which begins just after the backslash. Returns the decoded
+/// byte and the rest of the input.
 fn unescape_one(escape: &[u8]) -> Result<(u8, &[u8]), BadLine> {
     let bad = |length: usize| BadLine::Escape(escape[..length.min(escape.len())].to_vec());
     let digit = |at: usize| Some((*escape.get(at)? as char).to_digit(16)? as u8);
@@ -208,7 +214,7 @@ mod tests {
         lines
     }
 
-    /// Bytes in which those with a meaning are frequent.
+    /// Generates byte strings that often contain bytes with a special meaning in the format.
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
         let byte = prop_oneof![
             any::<u8>(),

@@ -1,3 +1,5 @@
+//! Tests of format detection and parsing, on whole files.
+
 use flate2::{Compression, read::GzEncoder};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -7,7 +9,7 @@ use super::*;
 use crate::bulk::dump::DumpFormat;
 use crate::hash_ring::point;
 
-/// The pairs of a file, or its first error.
+/// Returns the pairs of a file, or its first error.
 fn read(file: impl Read, options: &ReadOptions) -> Result<Vec<Pair>, String> {
     let mut pairs = Pairs::open(file, options, 100).map_err(|e| e.to_string())?;
     let mut all = Vec::new();
@@ -17,7 +19,7 @@ fn read(file: impl Read, options: &ReadOptions) -> Result<Vec<Pair>, String> {
     Ok(all)
 }
 
-/// The pairs as `key=value key=value`, or the error.
+/// Returns the pairs of a file formatted as `key=value key=value`, or the first error message.
 fn shown(file: impl Read) -> String {
     let show = |pair: &Pair| {
         String::from_utf8_lossy(&[&pair.key[..], &pair.value].join(&b'=')).into_owned()
@@ -102,27 +104,27 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
         (&b"a;1,5\nb;2,5\n"[..], "--separator ';'"),
         (
             b"a\tC:\\temp\r\n",
-            "line 1: a backslash may begin an escape (--format tsv)",
+            "line 1: a backslash is ambiguous here: use --format tsv",
         ),
         (b"a\tC:\\temp\nb\tC:\\Users\n", "--format plain-tsv"),
         (late.as_bytes(), "line 201: a backslash"),
         (b"a\t\"x\"\r\n", "--format csv"),
         (
             b"Obst;Preis\nApfel;1\nBirne;2\n",
-            "line 1 may be a header (--header)",
+            "line 1 may be a header (use --header)",
         ),
         (
             b"Report\t\n\t\na\t1\n",
-            "line 1 may be a title (--skip-lines 2)",
+            "line 1 may be a title (use --skip-lines 2)",
         ),
         (
             b"Exported,2024\n\nkey,value\na,1\n",
-            "line 1 may be a title (--skip-lines 2)",
+            "line 1 may be a title (use --skip-lines 2)",
         ),
-        (b"Report\na,1\nb,2\n", "give --skip-lines 1"),
+        (b"Report\na,1\nb,2\n", "use --skip-lines 1"),
         (
             b"id,name,city\n1,x,y\n",
-            "\"id\", \"name\", \"city\": choose two with --columns",
+            "\"id\", \"name\", \"city\": select two columns with --columns",
         ),
         (
             b"key,value\na,\"1\n2\"\nb,1,5\n",
@@ -138,24 +140,27 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
         ),
         (
             b"key,value\na,1\nkey,value\n",
-            "line 3: the header is repeated",
+            "line 3: this line repeats the header",
         ),
-        (b"key,value\na,caf\xe9\n", "line 2: this is not UTF-8"),
+        (b"key,value\na,caf\xe9\n", "line 2: this is not valid UTF-8"),
         (b"a\t1,2\nb 3,4\n", "line 2: there is no tab"),
         (
             "\n\u{feff}\na,1\nb,2\n".as_bytes(),
             "line 2: there is no comma",
         ),
-        (b"a\t1\\x4", "cut off"),
-        (b"\xff\xfea\0\t\0b\0\n\0c", "line 2: this is not UTF-16LE"),
-        (&zipped[..zipped.len() - 1], "the gzip file is cut off"),
+        (b"a\t1\\x4", "truncated"),
+        (
+            b"\xff\xfea\0\t\0b\0\n\0c",
+            "line 2: this is not valid UTF-16LE",
+        ),
+        (&zipped[..zipped.len() - 1], "the gzip file is truncated"),
         (b"PK\x03\x04\t1\n", "workbook"),
         (b"```\na\t1\n```\n", "code fence"),
         (b"[{\"key\":1,\"value\":2}]", "jq -c '.[]'"),
         (b"{\"key\":1,\"value\":null}\n", "\"value\" is null"),
         (
             b"{\"bytes\":1,\"key\":\"a\",\"version\":\"1\"}\n",
-            "a listing has no values",
+            "output of storelist, which has no values",
         ),
     ] {
         let error = read(file, &ReadOptions::default()).expect_err(cause);
@@ -213,11 +218,14 @@ fn a_marked_dump_is_refused_wherever_it_is_cut_off_and_if_a_line_is_missing() {
         }
         let mut lines = Vec::from_iter(file.split_inclusive(|byte| *byte == b'\n'));
         lines.remove(lines.len() - 2);
-        assert!(shown(&lines.concat()[..]).ends_with("has 1 pair, but its last line counts 2"));
+        assert!(
+            shown(&lines.concat()[..])
+                .ends_with("1 pair, but its end marker says that it should contain 2")
+        );
     }
 }
 
-/// Bytes made of what means something to a reader.
+/// Generates byte strings from pieces that have a special meaning to one of the parsers.
 fn tricky(pieces: usize) -> impl Strategy<Value = Vec<u8>> {
     let all = b"key/value/\"/\"a\"/,/;/\t/\n/\r/ /\\/# /sep=/{\"/[/A/1/\0/\xff/\xef\xbb\xbf/expires=1/# storedump: begin";
     let piece = select(Vec::from_iter(all.split(|byte| *byte == b'/')));

@@ -1,31 +1,32 @@
-//! `Columns`: which columns of a table hold the key and the value.
+//! Decides which columns of a table hold the key and the value.
 
 use super::header::{CHOOSE_COLUMNS, Preamble, name_at, named};
 use super::rows::Row;
 use crate::bulk::format::ReadOptions;
 use crate::plural::counted;
 
-/// The header of a dump in CSV.
+/// The column names of a CSV dump.
 pub(in crate::bulk) const DUMP_HEADER: [&str; 4] = ["key", "value", "expires_at", "encoding"];
 
-/// Where the value is.
+/// Where the value of a row comes from.
 pub(super) enum Values {
     Column(usize),
-    /// In all columns but the key's.
+    /// The value is a JSON object built from all columns except the key column.
     Rest,
-    /// As [`DUMP_HEADER`] says.
+    /// The table is a CSV dump, with the columns in [`DUMP_HEADER`].
     Dumped,
 }
 
 pub(super) struct Columns {
-    /// One for each field that a row must have. A column without a name of its own has its number.
+    /// The name of each column that a row must have. A column whose name is missing or already taken is named
+    /// by its number.
     pub names: Vec<String>,
     pub key: usize,
     pub values: Values,
 }
 
 impl Columns {
-    /// A key and a value.
+    /// Returns the default layout, with the key in the first column and the value in the second.
     pub fn two() -> Columns {
         Columns {
             names: vec!["1".into(), "2".into()],
@@ -34,7 +35,8 @@ impl Columns {
         }
     }
 
-    /// The columns that are asked for, or the obvious ones. Otherwise what to ask for.
+    /// Selects the columns that the user asked for, or the obvious columns if the user did not choose. If there
+    /// is no obvious choice, the error names the options to use.
     pub fn of(top: &Preamble<'_>, options: &ReadOptions) -> Result<Columns, String> {
         let names = names_of(top, options.is_ragged);
         let all = match top.header {
@@ -53,7 +55,7 @@ impl Columns {
                     "--columns: there is no column {name:?}; the table has {all}"
                 )),
                 _ => Err(format!(
-                    "--columns: several columns are named {name:?}; give a number"
+                    "--columns: several columns are named {name:?}; select the column by its number instead"
                 )),
             }
         };
@@ -72,7 +74,7 @@ impl Columns {
         Ok(Columns { names, key, values })
     }
 
-    /// The fields that a row must have at least for its key and its value.
+    /// Returns the minimum number of fields that a row needs in order to contain its key and its value.
     pub fn needed(&self) -> usize {
         match self.values {
             Values::Column(at) => self.key.max(at) + 1,
@@ -85,7 +87,7 @@ impl Columns {
         let values = match self.values {
             Values::Column(at) => format!("column \"{}\"", name(at)),
             Values::Dumped => format!("column \"{}\"", name(1)),
-            Values::Rest => "all others, as JSON".into(),
+            Values::Rest => "all other columns, as JSON".into(),
         };
         format!(
             "keys from column \"{}\", values from {values}",
@@ -100,7 +102,7 @@ fn names_of(top: &Preamble<'_>, is_ragged: bool) -> Vec<String> {
     let usual = lengths.get(lengths.len().saturating_sub(1) / 2).copied();
     let usual = if is_ragged { lengths.pop() } else { usual };
     let length = top.header.map(Row::len).or(usual).unwrap_or(0);
-    // A separator at the end of each row makes no column.
+    // A trailing separator on every row does not add a column.
     let filled = top.data.iter().chain(top.header).map(Row::filled).max();
     let mut names = Vec::new();
     for at in 0..length.min(filled.unwrap_or(0)).max(2) {

@@ -1,4 +1,4 @@
-//! `Dialect`: what separates the fields of a table, and what backslashes and quotes mean in them.
+//! Detects the dialect of a table: its field separator, and the meaning of backslashes and quotes.
 
 use super::columns::DUMP_HEADER;
 use super::origin::Origin;
@@ -14,14 +14,16 @@ const SEPARATORS: [(u8, &str); 4] = [
     (b'|', "bar"),
 ];
 
-/// How a field holds a separator or a line end.
+/// How a field can contain a separator or a line ending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Quoting {
+    /// Such characters are escaped with a backslash.
     Escapes,
+    /// The field is enclosed in quotes.
     Quotes,
-    /// It cannot.
+    /// Fields cannot contain such characters. Backslashes and quotes have no special meaning.
     Plain,
-    /// The sample does not tell. A field for which it matters is refused.
+    /// The sample does not show which quoting is used. A field whose content depends on it is rejected.
     Unknown,
 }
 
@@ -39,7 +41,8 @@ impl Dialect {
         trims: false,
     };
 
-    /// The dialect of a sample, or why there are several. Adds what is doubtful to `warnings`.
+    /// Detects the dialect of a sample. Returns an error if several dialects fit, and adds a message to
+    /// `warnings` for each guess that may be wrong.
     pub fn of(
         sample: &Sample,
         origin: Origin,
@@ -96,10 +99,11 @@ fn quoted_rows(sample: &Sample, separator: u8) -> Vec<Row> {
     Splitter::new(separator, true, false).rows_of(sample)
 }
 
-/// The separator that splits most rows. None if none splits a third of them.
+/// Returns the separator that splits the most rows, or `None` if no separator splits a third of the rows.
+/// Returns an error if two separators fit about equally well.
 fn separator_of(sample: &Sample) -> Result<Option<u8>, String> {
     let first_line = sample.texts().into_iter().next().unwrap_or_default();
-    // Excel's way to name it.
+    // Excel names the separator in a first line such as `sep=;`.
     if let Some([named]) = first_line.strip_prefix(b"sep=") {
         return Ok(Some(*named));
     }
@@ -114,11 +118,11 @@ fn separator_of(sample: &Sample) -> Result<Option<u8>, String> {
     let mut found = SEPARATORS.map(|(separator, _)| {
         let mut rows = quoted_rows(sample, separator);
         rows.retain(|row| !matches!(row.field(0), [b'#', b' ', ..] | b"#"));
-        // Between tabs a quote may be an ordinary character.
+        // In a tab-separated file a quote may be an ordinary character, so a quoting error does not count.
         let is_split = |row: &&Row| row.len() > 1 && (row.fault.is_none() || separator == b'\t');
         let percent = rows.iter().filter(is_split).count() * 100 / rows.len().max(1);
         let splits_first = rows.first().filter(is_split).is_some();
-        // Text often has commas, and seldom tabs.
+        // Prefer tabs, because ordinary text often contains commas but rarely contains tabs.
         let is_tabbed = separator == b'\t' && percent + usize::from(splits_first) > 50;
         (is_tabbed, percent, splits_first, separator)
     });
@@ -134,13 +138,15 @@ fn separator_of(sample: &Sample) -> Result<Option<u8>, String> {
     if !is_tabbed && second * 10 >= best * 9 && second_splits_first >= splits_first {
         let (one, other, example) = (name_of(separator), name_of(other), char::from(separator));
         return Err(format!(
-            "both {one}s and {other}s could separate the fields: say which, as in --separator {example:?}"
+            "the fields could be separated by either {one}s or {other}s: specify the separator, for \
+             example --separator {example:?}"
         ));
     }
     Ok(Some(separator))
 }
 
-/// Does a space follow every separator, but for those before a quote?
+/// Returns true if the rows put a space after the separator, as in `a, 1`. Only the second field is checked.
+/// After the first row, quoted and empty fields need no space.
 fn is_spaced(rows: &[Row]) -> bool {
     let mut rows = rows.iter().filter(|row| row.filled() > 1);
     let has_space = |row: &Row| row.field(1).starts_with(b" ");
@@ -148,7 +154,7 @@ fn is_spaced(rows: &[Row]) -> bool {
         && rows.all(|row| has_space(row) || row.is_quoted(1) || row.field(1).is_empty())
 }
 
-/// The quoting of a table with tabs.
+/// Detects the quoting of a tab-separated table.
 fn quoting_of(
     sample: &Sample,
     origin: Origin,
@@ -159,7 +165,8 @@ fn quoting_of(
     }
     let rows = quoted_rows(sample, b'\t');
     let are_paired = rows.iter().all(|row| row.fault.is_none());
-    // A spreadsheet puts a field in quotes for such bytes.
+    // Checks for a quoted field that contains one of `bytes`. Spreadsheets quote a field when it contains a
+    // special character, so such a field is evidence that the quotes are CSV quoting.
     let quotes = |bytes: &[u8]| {
         let has = |row: &Row, at| {
             row.is_quoted(at) && row.field(at).iter().any(|byte| bytes.contains(byte))
@@ -176,12 +183,16 @@ fn quoting_of(
         return Ok(Quoting::Quotes);
     }
     if quotes_all || quotes(b"\"") {
-        warnings.push("quotes are stored with keys and values: --format csv removes them".into());
+        warnings.push(
+            "quotes will be stored with the keys and values: use --format csv to remove them"
+                .into(),
+        );
     }
     backslashes_of(sample)
 }
 
-/// The quoting of a table with tabs whose quotes, if it has any, prove nothing.
+/// Detects the quoting of a tab-separated table from its backslashes. This is used when the table has no
+/// quotes, or when its quotes are inconclusive.
 fn backslashes_of(sample: &Sample) -> Result<Quoting, String> {
     let rows = Dialect::DUMP.splitter().rows_of(sample);
     let (mut has_escapes, mut has_others) = (false, false);
@@ -192,12 +203,13 @@ fn backslashes_of(sample: &Sample) -> Result<Quoting, String> {
         .filter(|field| field.contains(&b'\\'))
     {
         match unescape(field) {
-            // Half an escape is what is left of a dump that was cut off.
+            // An incomplete escape may be the end of a truncated dump, so it is not evidence either way.
             Err(BadLine::Escape(bytes)) if matches!(bytes[..], [] | [b'x', ..]) => (),
             Err(_) => has_others = true,
             Ok(_) => {
                 has_escapes = true;
-                // `C:\temp` and `\\nas` are valid by accident; these are not.
+                // Paths such as `C:\temp` and `\\nas` contain valid escapes by accident. A `\x` escape, or a
+                // double backslash later in the field, is unlikely to be an accident.
                 is_dumped |= field.windows(2).any(|two| two == b"\\x");
                 is_dumped |= field[1..].windows(2).any(|two| two == b"\\\\");
             }
@@ -222,13 +234,15 @@ fn backslashes_of(sample: &Sample) -> Result<Quoting, String> {
         .map_or(Ok(Quoting::Unknown), Err)
 }
 
-/// Why a field cannot be read while its quoting is unknown.
+/// Returns an error message if the content of a field depends on which quoting the table uses.
 pub(super) fn ambiguity(field: &[u8]) -> Option<&'static str> {
     if field.contains(&b'\\') {
         return Some(
-            "a backslash may begin an escape (--format tsv) or be itself (--format plain-tsv)",
+            "a backslash is ambiguous here: use --format tsv if it starts an escape, or \
+             --format plain-tsv if it is an ordinary character",
         );
     }
-    let quotes = "quotes may enclose a field (--format csv) or belong to it (--format plain-tsv)";
+    let quotes = "a quote is ambiguous here: use --format csv if quotes enclose fields, or \
+                  --format plain-tsv if they are part of the data";
     field.starts_with(b"\"").then_some(quotes)
 }

@@ -1,29 +1,29 @@
-//! `Preamble`: what stands above the data of a table: titles, comments and the header.
+//! Finds the preamble of a table, which consists of the titles, comments and header above the data.
 
 use super::origin::Origin;
 use super::rows::Row;
 use crate::bulk::format::ReadOptions;
 
-/// A header is looked for in so many rows.
+/// The number of rows that are searched for a header.
 const MAX_TITLES: usize = 20;
 
-/// What names of columns often end with.
+/// Words that often form the last part of a column name.
 const COMMON_NAMES: &str = "address age amount category city code color comment content count country data date \
     description email id key label name number phone price quantity score sku status text title type url \
     user username val value word";
 
-/// The advice for a table of more than two columns.
-pub(super) const CHOOSE_COLUMNS: &str =
-    "choose two with --columns KEY,VALUE, or keep all with --columns KEY --rest-as-json";
+/// The advice that error messages give for a table with more than two columns.
+pub(super) const CHOOSE_COLUMNS: &str = "select two columns with --columns KEY,VALUE, or keep all columns with --columns KEY --rest-as-json";
 
-/// The rows of a sample by their roles. Titles are in neither.
+/// The rows of a sample, divided into the header and the data. Titles and comments are left out.
 pub(super) struct Preamble<'a> {
     pub header: Option<&'a Row>,
     pub data: &'a [Row],
 }
 
 impl<'a> Preamble<'a> {
-    /// The top of these rows, or why it is ambiguous. Adds what is doubtful to `warnings`.
+    /// Finds the header and the first data row. Returns an error if they are ambiguous, and adds a message to
+    /// `warnings` for each guess that may be wrong.
     pub fn of(
         rows: &'a [Row],
         origin: Origin,
@@ -44,10 +44,12 @@ impl<'a> Preamble<'a> {
         if options.has_header.is_none() && origin != Origin::Dump {
             match doubt_of(data, origin) {
                 Some((doubt, true)) if data[0].filled() > 2 && options.columns.is_empty() => {
-                    return Err(format!("{doubt}; and of the columns, {CHOOSE_COLUMNS}"));
+                    return Err(format!(
+                        "{doubt}. The table also has more than two columns: {CHOOSE_COLUMNS}"
+                    ));
                 }
                 Some((doubt, true)) => return Err(doubt),
-                Some((doubt, false)) => warnings.push(format!("{doubt}; it is read as a pair")),
+                Some((doubt, false)) => warnings.push(format!("{doubt}; reading it as data")),
                 None => (),
             }
         }
@@ -55,7 +57,7 @@ impl<'a> Preamble<'a> {
     }
 }
 
-/// The columns of that name, in any case if none has exactly this one.
+/// Returns the indexes of the columns with this name. If no name matches exactly, case is ignored.
 pub(super) fn named(header: &Row, name: &str) -> Vec<usize> {
     let find = |form: fn(&str) -> String| {
         let is_it = |at: &usize| form(&name_at(header, *at)) == form(name.trim());
@@ -73,7 +75,7 @@ pub(super) fn name_at(header: &Row, at: usize) -> String {
     String::from_utf8_lossy(header.field(at)).trim().to_owned()
 }
 
-/// The index of the row that is the header beyond doubt.
+/// Returns the index of the header row, or `None` if no row is clearly a header.
 fn header_of(rows: &[Row], origin: Origin, options: &ReadOptions) -> Option<usize> {
     let rows = &rows[..rows.len().min(MAX_TITLES)];
     let first = rows.iter().position(|row| !is_title(row));
@@ -96,7 +98,8 @@ fn header_of(rows: &[Row], origin: Origin, options: &ReadOptions) -> Option<usiz
     }
 }
 
-/// Why the first row may be no pair, and whether that is a reason to refuse the file.
+/// Checks whether the first row might be a title or a header instead of a pair. If so, returns a message for
+/// the user, and a flag that is true if the file must be rejected and false if a warning is enough.
 fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
     let [first, second, ..] = rows else {
         return None;
@@ -121,8 +124,9 @@ fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
     let is_set_off = second.filled() == 0 || below_details.is_some();
     if first.len() > 1 && data.line > line && (is_heading || is_set_off) {
         let above = data.line - 1;
-        let doubt =
-            format!("line {line} may be a title (--skip-lines {above}) or a pair (--no-header)");
+        let doubt = format!(
+            "line {line} may be a title (use --skip-lines {above}) or data (use --no-header)"
+        );
         return Some((doubt, is_other || is_set_off && origin == Origin::Script));
     }
     let is_unlike = match origin {
@@ -134,11 +138,11 @@ fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
         }
         Origin::Dump | Origin::ShortDump => false,
     };
-    let doubt = format!("line {line} may be a header (--header) or a pair (--no-header)");
+    let doubt = format!("line {line} may be a header (use --header) or data (use --no-header)");
     (has_common_names(first) || is_unlike).then_some((doubt, is_other))
 }
 
-/// Could the first row name the columns of the others?
+/// Returns true if the first row looks different enough from the other rows that it could be their header.
 fn is_unlike(first: &Row, others: &[Row]) -> bool {
     let is_capital = |field: &[u8]| field.first().is_some_and(u8::is_ascii_uppercase);
     let differs = |at: &usize| {
@@ -172,7 +176,7 @@ fn has_common_names(row: &Row) -> bool {
     row.filled() > 1 && row.fields().take(row.filled()).all(is_common_name)
 }
 
-/// Is it such as `id`, `Name` or `user_id`?
+/// Returns true if the field looks like a typical column name, such as `id`, `Name` or `user_id`.
 fn is_common_name(field: &[u8]) -> bool {
     let last = field
         .trim_ascii()
@@ -184,12 +188,13 @@ fn is_common_name(field: &[u8]) -> bool {
         .any(|name| name.as_bytes().eq_ignore_ascii_case(last))
 }
 
-/// Is it a comment, or has it nothing but a first field?
+/// Returns true if the row is a comment, or if all its fields after the first are empty.
 fn is_title(row: &Row) -> bool {
     row.filled() <= 1 || row.field(0).starts_with(b"# ")
 }
 
-/// How many rows at the top are comments. The first one cannot be meant as a pair.
+/// Returns the number of comment rows at the top of the table. A block of rows that start with `#` only counts
+/// as comments if its first row has no separator, and so cannot be a pair.
 fn comments(rows: &[Row]) -> usize {
     if rows
         .first()
@@ -207,6 +212,7 @@ fn comments(rows: &[Row]) -> usize {
         .iter()
         .rposition(is_comment)
         .map_or(0, |last| last + 1);
-    // A file of nothing but comments may be what is left of a dump.
+    // A file that contains only comments may be a truncated dump. Treat its rows as data, so that they are
+    // reported as bad lines.
     if count < rows.len() { count } else { 0 }
 }

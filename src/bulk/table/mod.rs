@@ -1,8 +1,9 @@
-//! `TableReader`: reads the pairs of a TSV or CSV file.
+//! Reads key-value pairs from a TSV or CSV file.
 //!
-//! Its first lines, the sample, decide how all are read: who wrote it (`origin`), how rows are split (`dialect`),
-//! where the data begins (`header`), and which `columns` count. A later row that does not fit is bad; it never
-//! changes the decision.
+//! The first lines of the file, called the sample, determine how the whole file is read. `origin` guesses what
+//! wrote the file, `dialect` decides how rows are split into fields, `header` finds where the data begins, and
+//! `columns` selects the key and the value. These decisions never change afterwards. A later row that does not
+//! fit them is reported as a bad row.
 
 mod columns;
 mod dialect;
@@ -12,7 +13,7 @@ mod rows;
 
 use std::io;
 
-use super::format::{Pair, Parsed, ReadOptions, expiry};
+use super::format::{BadRow, Pair, Parsed, ReadOptions, expiry};
 use super::json::{from_hex, object_of, quoted};
 use super::lines::{Lines, NOT_UTF8, Sample};
 use super::tsv::{BYTE_ORDER_MARK, BadLine, unescape};
@@ -29,16 +30,17 @@ pub(super) struct TableReader {
     splitter: Splitter,
     columns: Columns,
     header: Option<Row>,
-    /// The rows up to the one in this line are no data.
+    /// The line on which the last row of the preamble starts, or 0 if there is no preamble.
     pub top: u64,
-    /// A lone tab is the empty key with an empty value, not an empty row of a spreadsheet.
+    /// If true, a line with only a tab is the empty key with an empty value. If false, it is an empty
+    /// spreadsheet row and is skipped.
     has_empty_pair: bool,
-    /// The fields that a row needs, if rows may differ in length.
+    /// If rows may differ in length, this is the minimum number of fields in a row.
     ragged: Option<usize>,
 }
 
 impl TableReader {
-    /// A table in the format of a dump.
+    /// Creates a reader for a TSV dump.
     pub fn of_dump() -> TableReader {
         TableReader {
             dialect: Dialect::DUMP,
@@ -51,7 +53,8 @@ impl TableReader {
         }
     }
 
-    /// The table that begins with `sample`, or why it is ambiguous. Adds what is doubtful to `warnings`.
+    /// Creates a reader for the table that starts with `sample`. Returns an error if the format is ambiguous,
+    /// and adds a message to `warnings` for each guess that may be wrong.
     pub fn of(
         sample: &Sample,
         origin: Origin,
@@ -80,7 +83,7 @@ impl TableReader {
         };
         if let Some(Row { line, .. }) = top.data.iter().find(is_padded).filter(|_| is_foreign) {
             warnings.push(format!(
-                "spaces around fields are kept, as in line {line}: --trim removes them"
+                "line {line} has spaces around a field, and such spaces will be stored: use --trim to remove them"
             ));
         }
         let is_binary = |row: &&Row| row.fields().any(|field| str::from_utf8(field).is_err());
@@ -89,7 +92,7 @@ impl TableReader {
             && options.encoding.is_none()
         {
             warnings.push(format!(
-                "line {line} is not UTF-8, and is stored as it is: --encoding converts it"
+                "line {line} is not valid UTF-8 and will be stored unchanged: use --encoding to convert it"
             ));
         }
         let columns = Columns::of(&top, options)?;
@@ -107,7 +110,7 @@ impl TableReader {
         })
     }
 
-    /// Is each line read as one of a dump?
+    /// Returns true if every line is parsed as a line of a TSV dump.
     pub fn is_like_dump(&self) -> bool {
         self.dialect.quoting == Quoting::Escapes && self.top == 0
     }
@@ -149,7 +152,7 @@ impl TableReader {
                         key = from_hex(&key)?;
                         from_hex(row.field(1))?
                     }
-                    _ => return Err("the encoding is neither empty nor hex".into()),
+                    _ => return Err("the encoding column must be empty or \"hex\"".into()),
                 }
             }
         };
@@ -160,8 +163,8 @@ impl TableReader {
         }))
     }
 
-    /// Checks that the row has the shape of the table.
-    fn check(&self, row: &Row) -> Result<(), String> {
+    /// Checks that the row is well formed, has the right number of fields, and does not repeat the header.
+    fn check(&self, row: &Row) -> Result<(), BadRow> {
         let (width, is_escaped) = (
             self.columns.names.len(),
             self.dialect.quoting == Quoting::Escapes,
@@ -171,18 +174,16 @@ impl TableReader {
             None => row.len() >= width && row.filled() <= width,
         };
         let is_header = |header: &Row| header.fields().eq(row.fields());
-        Err(match row.fault {
+        let message = match row.fault {
             Some(fault) => fault.into(),
             _ if row.len() == 1 => {
-                format!(
-                    "there is no {} between a key and a value",
-                    name_of(self.dialect.separator)
-                )
+                let separator = name_of(self.dialect.separator);
+                return Err(BadRow::NoSeparator { separator });
             }
             _ if !fits && width == 2 && is_escaped => BadLine::SecondTab.to_string(),
             _ if !fits => {
                 let hint = if self.ragged.is_none() {
-                    "; if that is meant, give --ragged"
+                    "; use --ragged to allow rows of different lengths"
                 } else {
                     ""
                 };
@@ -192,13 +193,18 @@ impl TableReader {
                 )
             }
             _ if row.field(0).starts_with(BYTE_ORDER_MARK) => BadLine::ByteOrderMark.to_string(),
-            _ if self.header.as_ref().is_some_and(is_header) => "the header is repeated".into(),
+            _ if self.header.as_ref().is_some_and(is_header) => {
+                "this line repeats the header".into()
+            }
             _ => return Ok(()),
-        })
+        };
+        Err(BadRow::Other(message))
     }
 
     fn decode(&self, field: &[u8]) -> Result<Vec<u8>, String> {
-        let bad_escape = |bad| format!("{bad}; with --format plain-tsv a backslash is itself");
+        let bad_escape = |bad| {
+            format!("{bad}; use --format plain-tsv to read backslashes as ordinary characters")
+        };
         match self.dialect.quoting {
             Quoting::Escapes => unescape(field).map(Vec::from).map_err(bad_escape),
             _ if str::from_utf8(field).is_err() => Err(NOT_UTF8.into()),
@@ -207,7 +213,8 @@ impl TableReader {
         }
     }
 
-    /// All fields but the key as a JSON object of strings: `08123` may be a postal code.
+    /// Builds a JSON object from all fields except the key. Every field becomes a string, even if it looks like
+    /// a number, because a field such as the postal code `08123` must keep its leading zero.
     fn rest(&self, row: &Row) -> Result<Vec<u8>, String> {
         let mut members = Vec::new();
         for (at, name) in self.columns.names.iter().enumerate() {

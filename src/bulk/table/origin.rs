@@ -1,26 +1,29 @@
-//! `Origin`: who may have written a file, which decides how much is guessed about it.
+//! Guesses what wrote a file. The answer determines how much format detection is applied to the file.
 //!
-//! A dump may hold anything, also a first pair that looks like a header, or keys in quotes. It must be loaded as
-//! it is, without an option. What tells it from other files is that its keys are in the order of the ring.
+//! A dump can contain anything, including a first pair that looks like a header, or keys in quotes. It must
+//! still load unchanged without any options. A dump is recognized by the order of its keys, which are sorted
+//! by their positions on the ring.
 
 use crate::bulk::lines::Sample;
 use crate::bulk::marks::Mark;
 use crate::bulk::tsv::decode;
 use crate::hash_ring::point;
 
-/// So many keys are in the order of the ring by accident in one of 40,320 files.
+/// The number of keys in ring order that identifies a dump. Eight keys are in that order by chance in only one
+/// of 40,320 files.
 const CERTAIN: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::bulk) enum Origin {
-    /// `storedump`. Nothing is guessed.
+    /// The file was written by `storedump`, so nothing about its format is guessed.
     Dump,
-    /// `storedump` may have, but it is too short to tell. Read as a dump, with a warning where that is doubtful.
+    /// The file may have been written by `storedump`, but it has too few keys to be sure. It is read as a dump,
+    /// with a warning if its content suggests another format.
     ShortDump,
-    /// The format of `storedump` in another order. Read as a dump too, unless it has the header `key`, `value`,
-    /// a title above an empty row, or all keys in quotes.
+    /// The file has the format of a dump, but its keys are not in ring order, as in the output of a script. It
+    /// is read as a dump unless it has the header `key`, `value`, a title above an empty row, or only quoted keys.
     Script,
-    /// Anything else. What is doubtful is refused.
+    /// Any other file. It is rejected if its format is ambiguous.
     Other,
 }
 

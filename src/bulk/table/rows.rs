@@ -1,4 +1,4 @@
-//! `Splitter`: splits lines into the fields of a row. In quotes, a field may span lines.
+//! Splits lines into rows of fields. A quoted field may span several lines.
 
 use std::io;
 use std::ops::Range;
@@ -11,20 +11,20 @@ use crate::bulk::marks::Mark;
 use crate::bulk::text::invalid;
 use crate::bulk::tsv::{MAX_LINE, split_time};
 
-/// The most fields of a row: as many as a spreadsheet has columns.
+/// The maximum number of fields in a row. It equals the number of columns in a spreadsheet.
 const MAX_FIELDS: usize = 16_384;
 
 /// The fields of a row, without their quotes.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Row {
-    /// The number of its first line.
+    /// The number of the line on which the row starts.
     pub line: u64,
     bytes: Vec<u8>,
-    /// Where each field is in `bytes`, and whether it had quotes.
+    /// The position of each field in `bytes`, and whether the field was quoted.
     fields: Vec<(Range<usize>, bool)>,
-    /// The time after `expires=`, which is no field.
+    /// The expiry time, if the row ends with `expires=TIME`. That suffix does not count as a field.
     pub expires_at: Option<i64>,
-    /// Why the fields cannot be trusted.
+    /// An error message if the row is malformed. In that case its fields may be wrong.
     pub fault: Option<&'static str>,
 }
 
@@ -33,7 +33,7 @@ impl Row {
         self.fields.len()
     }
 
-    /// Empty if there is no such field.
+    /// Returns the field at this index, or an empty slice if the row has no such field.
     pub fn field(&self, at: usize) -> &[u8] {
         self.fields
             .get(at)
@@ -48,7 +48,7 @@ impl Row {
         self.fields.get(at).is_some_and(|(_, is_quoted)| *is_quoted)
     }
 
-    /// The number of fields without the empty ones at the end.
+    /// Returns the number of fields, not counting empty fields at the end of the row.
     pub fn filled(&self) -> usize {
         let last = self.fields.iter().rposition(|(range, _)| !range.is_empty());
         last.map_or(0, |at| at + 1)
@@ -62,18 +62,18 @@ impl Row {
         }
         match self.len() < MAX_FIELDS {
             true => self.fields.push((range, is_quoted)),
-            false => self.fault = Some("there are more than 16,384 columns"),
+            false => self.fault = Some("the row has more than 16,384 fields, which is the limit"),
         }
     }
 }
 
-/// Reads rows, and holds the last one.
+/// Reads one row at a time and holds the current row.
 pub(super) struct Splitter {
     separator: u8,
     trims: bool,
-    /// None if quotes are ordinary characters.
+    /// The CSV parser, or `None` if quotes are ordinary characters.
     csv: Option<Box<Reader>>,
-    /// The last field as it stands in the file.
+    /// The most recent field exactly as it appears in the file, including any quotes.
     raw: Vec<u8>,
     pub row: Row,
 }
@@ -82,7 +82,8 @@ impl Splitter {
     pub fn new(separator: u8, has_quotes: bool, trims: bool) -> Splitter {
         let csv = has_quotes.then(|| {
             let mut csv = ReaderBuilder::new().delimiter(separator).build();
-            // From its first input it would remove a byte-order mark, and take what is left for the end of the file.
+            // Feed the parser a newline first. It strips a byte-order mark from its first input, and if nothing
+            // followed the mark, it would treat the empty remainder as the end of the file.
             csv.read_field(b"\n", &mut [0]);
             Box::new(csv)
         });
@@ -95,7 +96,7 @@ impl Splitter {
         }
     }
 
-    /// The rows of a sample, up to a quote that is not closed in it.
+    /// Returns the rows of a sample. If a quote is still open at the end of the sample, its row is left out.
     pub fn rows_of(mut self, sample: &Sample) -> Vec<Row> {
         let (mut lines, mut rows) = (sample.lines(), Vec::new());
         while lines.advance().unwrap_or(false) {
@@ -107,8 +108,8 @@ impl Splitter {
         rows
     }
 
-    /// Reads the row that begins with the current line, which is not blank. A quote that is never closed is an
-    /// error of the file, not of the row: nobody knows where the next row begins.
+    /// Reads the row that starts on the current line, which must not be blank. An unclosed quote is an error
+    /// for the whole file and not just for this row, because there is no way to find the start of the next row.
     pub fn split(&mut self, lines: &mut Lines<'_>) -> io::Result<()> {
         let row = &mut self.row;
         (row.line, row.fault) = (lines.number, None);
@@ -130,7 +131,8 @@ impl Splitter {
             let is_last = read_field(csv, lines, &mut at, &mut self.raw, &mut row.bytes)?;
             let is_quoted = self.raw.starts_with(b"\"");
             if is_quoted {
-                // The parser appends what follows the closing quote. Spaces may be there, and nothing else.
+                // The parser appends any text after the closing quote to the field. Only white space is
+                // allowed there, so remove it and then check that nothing else was appended.
                 let raw = self.raw.trim_ascii_end();
                 row.bytes
                     .truncate(row.bytes.len() - (self.raw.len() - raw.len()));
@@ -138,7 +140,7 @@ impl Splitter {
                 let length = field.len() + memchr_iter(b'"', field).count() + 2;
                 if raw.len() != length || !raw.ends_with(b"\"") {
                     row.fault = Some(
-                        "there is text after a closing quote: in quotes, write \"\" for a quote",
+                        "there is text after a closing quote: write \"\" for a quote inside a quoted field",
                     );
                 }
             }
@@ -166,7 +168,8 @@ impl Splitter {
     }
 }
 
-/// Appends the field that begins `at` that byte of the line to `bytes`. Returns whether it ends its row.
+/// Reads the field that starts at byte `at` of the current line and appends it to `bytes`. Returns true if it
+/// is the last field of its row.
 fn read_field(
     csv: &mut Reader,
     lines: &mut Lines<'_>,
@@ -193,7 +196,7 @@ fn read_field(
         }
         if is_at_end && (bytes.len() > MAX_LINE || !lines.advance()?) {
             return Err(invalid(
-                "a quote is never closed: was the file cut off?".into(),
+                "a quote is never closed; the file may have been truncated".into(),
             ));
         }
     }
