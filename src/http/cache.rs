@@ -1,7 +1,7 @@
-//! `Cache`: answers that are computed once for all who ask at about the same time.
+//! Caches responses, so that requests that arrive at about the same time share one computation.
 //!
-//! An answer is good for a second, and for twenty times as long as it took to compute it (at most
-//! 5 s). So a node spends little time on answers, however many pages are open.
+//! A response stays valid for twenty times as long as it took to compute, but for at least 1 s and at most
+//! 5 s. This limits the time that a node spends on responses, no matter how many browsers show its page.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,32 +9,32 @@ use std::time::Duration;
 
 use crate::sys::{Instant, Mutex};
 
-/// The most answers kept.
+/// The maximum number of cached responses.
 const MAX_ANSWERS: usize = 64;
 
-/// How long an answer is good for, at least and at most.
+/// The minimum and the maximum time for which a response stays valid.
 const MIN_AGE: Duration = Duration::from_secs(1);
 const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// How many times as long as it took to compute.
+/// A response stays valid for this multiple of the time that it took to compute.
 const AGE_FACTOR: u32 = 20;
 
-/// How long one waits for an answer that another thread computes.
+/// How long a request waits for a response that another thread is computing.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// The last answer, and until when it is good. None before the first one.
+/// The most recent response and the time at which it expires, or `None` if none has been computed yet.
 type Answer = Option<(Arc<Vec<u8>>, Instant)>;
 
-/// Answers by what was asked.
+/// Cached responses, indexed by a byte string that identifies the request.
 #[derive(Default)]
 pub(super) struct Cache {
-    /// The map is locked for a look-up, an answer while it is computed.
+    /// The outer lock is held only during a lookup. Each inner lock is held while its response is computed.
     answers: Mutex<HashMap<Vec<u8>, Arc<Mutex<Answer>>>>,
 }
 
 impl Cache {
-    /// The answer to `question`, which `compute` computes if it must be. None if too many are
-    /// asked for, or one takes too long. Blocks as long as `compute` does, at most 10 s longer.
+    /// Returns the cached response to `question`, and calls `compute` if there is no valid response. Returns
+    /// `None` if the cache is full, or if another thread is still computing the response after 10 s.
     pub fn get(&self, question: &[u8], compute: impl FnOnce() -> Vec<u8>) -> Option<Arc<Vec<u8>>> {
         let began = Instant::now();
         let found = self.find(question, began)?;
@@ -51,14 +51,14 @@ impl Cache {
         Some(bytes)
     }
 
-    /// Where the answer to `question` is or will be. None if there are too many others.
+    /// Finds or creates the cache slot for `question`. Returns `None` if there is no room for a new slot.
     fn find(&self, question: &[u8], now: Instant) -> Option<Arc<Mutex<Answer>>> {
         let mut answers = self.answers.lock();
         if answers.len() >= MAX_ANSWERS {
             let is_good = |answer: &Answer| answer.as_ref().is_some_and(|(_, until)| *until >= now);
             answers.retain(|_, answer| answer.try_lock().is_none_or(|answer| is_good(&answer)));
         }
-        // The status, whose question is empty, is answered in any case.
+        // The empty question stands for the status, which gets a slot even when the cache is full.
         let may_add = answers.len() < MAX_ANSWERS || question.is_empty();
         let is_known = answers.contains_key(question);
         (may_add || is_known).then(|| answers.entry(question.to_vec()).or_default().clone())

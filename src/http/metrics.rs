@@ -1,7 +1,7 @@
-//! `Metrics`: a node's counters in the text format of Prometheus, or as OpenMetrics.
+//! Exports a node's metrics in the Prometheus text format or as OpenMetrics.
 //!
-//! They are read when they are asked for, from the counters that the node has anyway. Names and
-//! units follow Prometheus' conventions; all start with `thrifty_`.
+//! The values are read on each request from counters that the node maintains anyway. Names and units follow
+//! the Prometheus conventions, and every name starts with `thrifty_`.
 
 use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,17 +12,17 @@ use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::rpc::stats::close_counts;
 
-/// How metrics are written. The lines with values are the same in both.
+/// The output format for metrics. The formats differ only in their comment lines.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
-    /// That of Prometheus, which every collector reads.
+    /// The Prometheus text format, which every collector can read.
     #[default]
     Text,
     OpenMetrics,
 }
 
 impl Format {
-    /// The one that an `Accept` header in lower case prefers.
+    /// Returns the format that an `Accept` header prefers. The header must be in lower case.
     pub fn accepted(accept: &str) -> Format {
         let quality = |wanted: &str| {
             let of_range = |range: &str| {
@@ -51,42 +51,43 @@ impl Format {
     }
 }
 
-/// The name, the type and the description of each metric. A unit ends a name.
+/// One line per metric, with its name, its type and its HELP text. If a metric has a unit, its name ends with
+/// that unit.
 const DESCRIPTIONS: &str = "\
-build_info gauge The version of the program
-calls counter Calls served
-connections gauge Connections open now
-connections_opened counter Connections accepted
-connections_closed counter Connections that the server closed
-failed_accepts counter Connections not accepted
-failed_calls counter Calls that ended in an exception
-call_duration_seconds histogram From the first byte of a call to the last one of its reply
-members gauge Members by their states
-members_out_of_reach gauge Members that are down and may be running behind a split
-gossip_rounds counter Rounds of gossip that this node began
-gossip_messages counter Messages of gossip
-gossip_bytes counter Bytes of messages of gossip
-suspicions counter Members that this node suspected
-refutations counter Suspicions of this node that it refuted
-store_keys gauge Keys with a value that are held here
-store_primary_keys gauge Keys whose primary this node is
-store_size_bytes gauge Estimated memory for keys and values
-store_tombstones gauge Deleted keys that are remembered
-store_replicas gauge Copies of each key that there are to be
-store_settled gauge Whether the last rebalance is over
-store_rebalance_phase gauge Phase of the rebalance, from 0 (begun) to 4 (settled)
-store_received_keys gauge Keys received in the rebalance under way
-store_sent_keys counter Keys sent in rebalances
-store_superseded_keys counter Keys that lost a value written in a split
-store_retries counter Attempts of calls to other nodes after the first one
-store_disk_syncs counter Syncs of the data directory
-store_disk_sync_seconds counter Time that syncs took
-store_disk_written_bytes counter Bytes of entries written to the data directory
-store_disk_waiting_bytes gauge Bytes of entries that wait to be written
-store_disk_reserve_bytes gauge Values are refused while fewer bytes than this are free
-store_disk_free_bytes gauge Free bytes of the file system of the data directory";
+build_info gauge Always 1. The label gives the version of thrifty-p2p that this node runs
+calls counter Number of Thrift calls that this node has served
+connections gauge Number of open connections to this node's Thrift port
+connections_opened counter Number of connections that this node has accepted
+connections_closed counter Number of connections that this node has closed, by reason
+failed_accepts counter Number of failed attempts to accept a connection
+failed_calls counter Number of calls that ended with an exception, by method
+call_duration_seconds histogram Time from receiving the first byte of a call to sending the last byte of its reply
+members gauge Number of cluster members in each state, as seen by this node
+members_out_of_reach gauge Number of members that appear down but may be running behind a network partition
+gossip_rounds counter Number of gossip rounds that this node has started
+gossip_messages counter Number of gossip messages that this node has sent or received
+gossip_bytes counter Total size of the gossip messages that this node has sent or received
+suspicions counter Number of times that this node has suspected another member of being down
+refutations counter Number of times that this node has refuted a suspicion that it is down
+store_keys gauge Number of keys stored on this node, not counting deleted keys
+store_primary_keys gauge Number of keys for which this node is the primary
+store_size_bytes gauge Estimated memory used by the keys and values on this node
+store_tombstones gauge Number of tombstones (records of deleted keys) on this node
+store_replicas gauge Configured number of replicas for each key
+store_settled gauge 1 if this node has completed the most recent rebalance, otherwise 0
+store_rebalance_phase gauge Phase of the current rebalance, from 0 (started) to 4 (settled)
+store_received_keys gauge Number of keys that this node has received in the current rebalance
+store_sent_keys counter Number of keys that this node has sent to other nodes during rebalances
+store_superseded_keys counter Number of keys that lost a value that was written during a network partition
+store_retries counter Number of times that this node has retried a call to another node
+store_disk_syncs counter Number of times that the data directory has been synced to disk
+store_disk_sync_seconds counter Total time spent syncing the data directory to disk
+store_disk_written_bytes counter Total size of the entries written to the data directory
+store_disk_waiting_bytes gauge Size of the entries that are waiting to be written to the data directory
+store_disk_reserve_bytes gauge Free disk space below which this node refuses to store values
+store_disk_free_bytes gauge Free space on the file system that holds the data directory";
 
-/// Collects metrics.
+/// Collects the metrics for one response.
 #[derive(Default)]
 pub struct Metrics {
     text: String,
@@ -94,12 +95,14 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Adds the value of a metric. One that this module does not describe has no known type.
+    /// Adds the value of a metric. The prefix `thrifty_` is added to `name`. A metric that is not built in is
+    /// exported without a type or a HELP text.
     pub fn add(&mut self, name: &str, value: impl Display) {
         self.add_all(name, "", [("", value)]);
     }
 
-    /// Adds values, each with the value of that label.
+    /// Adds a metric that has one label. Each item of `values` is a value of the label and the metric's value
+    /// for it.
     fn add_all<'a>(
         &mut self,
         name: &str,
@@ -115,7 +118,7 @@ impl Metrics {
         }
     }
 
-    /// Writes a metric's description. Returns its type.
+    /// Writes the comment lines that describe a metric, and returns the metric's type.
     fn describe(&mut self, name: &str) -> &'static str {
         let mut lines = DESCRIPTIONS.lines();
         let found = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -136,10 +139,11 @@ impl Metrics {
         kind
     }
 
-    /// Adds a line. A label without a name is left out.
+    /// Writes the line for one sample. Labels with an empty name are left out.
     fn add_line(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels = labels.iter().filter(|(label, _)| !label.is_empty());
-        // Of the methods, only those that exist have names here: nothing is to be escaped.
+        // Label values need no escaping. Method names are recorded only for methods that exist, so a client
+        // cannot inject text here.
         let labels: Vec<String> = labels
             .map(|(label, of)| format!("{label}=\"{of}\""))
             .collect();
@@ -161,7 +165,7 @@ impl Metrics {
         self.add("failed_accepts", known(stats.failed_accepts));
     }
 
-    /// How many calls failed, and how long calls took, by their methods.
+    /// Adds the number of failed calls and the histogram of call durations for each method.
     fn add_methods(&mut self, node: &Node) {
         let methods = node.endpoint().server().methods();
         let failed = |times: &Times| times.failed.load(Relaxed);
@@ -205,7 +209,7 @@ impl Metrics {
     }
 }
 
-/// The metrics of a source as text.
+/// Returns all metrics of `source` as text in the given format.
 pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     let (mut metrics, node) = (Metrics::default(), source.node());
     metrics.format = format;

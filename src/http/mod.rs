@@ -1,18 +1,20 @@
-//! What a node shows by HTTP: a page for people, metrics for Prometheus, and its health.
+//! The HTTP interface of a node: a status page, metrics for Prometheus, and health checks.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/` | a page that shows the network live |
-//! | `/status.json` | what `storestatus --json` (or `locationstatus --json`) prints, and `here`: what only this node knows |
-//! | `/key.json?KEY` | where a key lies and who holds which version of it |
-//! | `/metrics` | this node's counters, in the format that `Accept` asks for |
-//! | `/livez`, `/readyz` | does the process answer; has it joined, and does it serve? |
+//! | `/` | A web page with a live view of the cluster. |
+//! | `/status.json` | What `storestatus` or `locationstatus` prints with `--json`. `here` adds the local view. |
+//! | `/key.json?KEY` | The position of a key on the ring, its replicas, and the version that each replica has. |
+//! | `/metrics` | This node's metrics, in the format that the `Accept` header asks for. |
+//! | `/livez` | Succeeds whenever the process responds. |
+//! | `/readyz` | Succeeds if the node has joined its cluster and is serving clients. |
 //!
-//! Nothing can be changed here: only GET and HEAD are answered. The port is off by default. It
-//! has the same server as Thrift calls, with tighter limits ([`http_limits`](crate::rpc::limits::http_limits)) and the same TLS.
+//! The interface is read-only and accepts only GET and HEAD requests. The HTTP port is disabled by default. It
+//! uses the same server code and TLS settings as the Thrift port, but has tighter limits
+//! ([`http_limits`](crate::rpc::limits::http_limits)).
 //!
-//! The page polls `/status.json`. A status is computed on demand, and not again for a second
-//! (`cache`), so the number of open pages does not matter.
+//! The web page polls `/status.json`. The status is computed on demand and cached for at least a second, so the
+//! load on the cluster does not depend on the number of open pages.
 
 mod cache;
 pub mod metrics;
@@ -30,36 +32,39 @@ use metrics::Metrics;
 
 pub(crate) use server::HttpService;
 
-/// What a service shows. A [`Node`] is a source; a service of your own may show more.
+/// Provides the data that the HTTP interface shows. [`Node`] implements this trait, and your own service can
+/// implement it to show more.
 ///
-/// Called on threads of connections, some at the same time. May block for some seconds.
+/// The methods are called from the threads that serve HTTP connections, so they may run concurrently. They may
+/// block for a few seconds.
 pub trait Source: Send + Sync {
-    /// The node of the service.
+    /// Returns the node on which the service runs.
     fn node(&self) -> &Node;
 
-    /// Does the service serve its clients, if it has joined?
+    /// Returns true if the service is able to serve clients, assuming that its node has joined the cluster.
     fn is_serving(&self) -> bool {
         true
     }
 
-    /// What keeps the service from a part of its work until an operator acts. It is not ready then.
+    /// Describes a problem that blocks part of the service's work until an operator fixes it, or returns `None`
+    /// if there is no such problem. While there is an alarm, `/readyz` fails and returns its text.
     fn alarm(&self) -> Option<String> {
         None
     }
 
-    /// The status of the whole network, a JSON object.
+    /// Returns the status of the whole cluster as a JSON object.
     ///
     /// # Errors
-    /// The node cannot be called.
+    /// Fails if the node cannot be called.
     fn status(&self) -> Result<Value, Error> {
         let node = self.node();
         Ok(NetworkStatus::ask_once(node.dialer(), node.location())?.json())
     }
 
-    /// Where a key lies, a JSON object.
+    /// Returns a key's position on the ring and its owners as a JSON object.
     ///
     /// # Errors
-    /// The node cannot be called.
+    /// An implementation that calls the node fails if that call fails. The default implementation never fails.
     fn key(&self, key: &[u8]) -> Result<Value, Error> {
         let ring = self.node().ring();
         let owners: Vec<&str> = ring.owner(key).into_iter().map(Location::name).collect();
@@ -67,7 +72,7 @@ pub trait Source: Send + Sync {
         Ok(json!({ "key": text, "point": point(key), "owners": owners }))
     }
 
-    /// Adds metrics to those that every node has.
+    /// Adds the service's own metrics to the metrics that every node exports.
     fn add_metrics(&self, _metrics: &mut Metrics) {}
 }
 

@@ -1,4 +1,4 @@
-//! `Request`: the head of an HTTP request, read from a connection.
+//! Reads and parses the request line and the headers of HTTP requests.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -10,30 +10,30 @@ use crate::rpc::limits::{MAX_REQUEST, ServerLimits};
 use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 
-/// The most headers of a request.
+/// The maximum number of headers in a request.
 const MAX_HEADERS: usize = 64;
 
-/// A request that may be answered.
+/// A valid GET or HEAD request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
-    /// HEAD instead of GET.
+    /// True for a HEAD request, and false for a GET request.
     pub is_head: bool,
     pub path: String,
-    /// What follows the question mark, decoded.
+    /// The query string (the part of the URL after the question mark), with percent escapes decoded.
     pub query: Vec<u8>,
-    /// All `Accept` headers as one, in lower case.
+    /// The values of all `Accept` headers, joined by commas and converted to lower case.
     pub accept: String,
-    /// The peer may send another request on the connection.
+    /// True if the client may send another request on the same connection.
     pub keeps_alive: bool,
 }
 
-/// What was read.
+/// The result of waiting for the next request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Request(Request),
-    /// The peer has closed the connection, or has sent nothing for long.
+    /// The client has closed the connection, or has been idle for too long.
     End,
-    /// A status and a reason. The connection must be closed.
+    /// The request is invalid. The fields are the HTTP status and the reason. The connection must be closed.
     Rejected(&'static str, &'static str),
 }
 
@@ -41,9 +41,9 @@ pub(super) enum Next {
 pub(super) struct Requests<'a> {
     pub stream: Stream,
     pub limits: &'a ServerLimits,
-    /// How long to wait for the start of the next one.
+    /// How long to wait for the first byte of the next request.
     pub idle_timeout: Duration,
-    /// Bytes that were read and belong to later requests.
+    /// Bytes that have been received but are not yet part of a parsed request.
     pub buffer: Vec<u8>,
 }
 
@@ -51,7 +51,7 @@ impl Requests<'_> {
     /// Waits for the next request.
     ///
     /// # Errors
-    /// Those of the connection; the request takes too long.
+    /// Fails if reading from the connection fails, or if a request that has started does not arrive in time.
     pub fn next(&mut self) -> io::Result<Next> {
         let mut began = Instant::now();
         loop {
@@ -81,7 +81,7 @@ impl Requests<'_> {
     }
 }
 
-/// Can the read be repeated after this error?
+/// Returns true if the read can be retried after this error.
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -89,7 +89,8 @@ fn is_transient(error: &io::Error) -> bool {
     )
 }
 
-/// The request at the start of these bytes, with its length. None if it is not complete.
+/// Parses the request at the start of `bytes`, and returns it with its length in bytes. Returns `None` if the
+/// request is still incomplete.
 fn parse(bytes: &[u8]) -> Option<(Next, usize)> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
@@ -99,14 +100,22 @@ fn parse(bytes: &[u8]) -> Option<(Next, usize)> {
         Ok(Status::Complete(length)) => length,
         Ok(Status::Partial) if bytes.len() < MAX_REQUEST => return None,
         Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => {
-            return rejected("431 Request Header Fields Too Large", "it is too large");
+            return rejected(
+                "431 Request Header Fields Too Large",
+                "the request headers are too large",
+            );
         }
-        Err(_) => return rejected("400 Bad Request", "it is not HTTP"),
+        Err(_) => return rejected("400 Bad Request", "the request is not valid HTTP"),
     };
     let is_head = match parsed.method {
         Some("GET") => false,
         Some("HEAD") => true,
-        _ => return rejected("405 Method Not Allowed", "only GET and HEAD are answered"),
+        _ => {
+            return rejected(
+                "405 Method Not Allowed",
+                "only GET and HEAD requests are supported",
+            );
+        }
     };
     let has = |name: &str, value: &str| {
         let mut headers = parsed.headers.iter();
@@ -117,7 +126,7 @@ fn parse(bytes: &[u8]) -> Option<(Next, usize)> {
     };
     let is_empty = !has("content-length", "") || has("content-length", "0");
     if !is_empty || has("transfer-encoding", "") {
-        return rejected("400 Bad Request", "it has a body");
+        return rejected("400 Bad Request", "the request must not have a body");
     }
     let target = parsed.path.unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -136,7 +145,8 @@ fn parse(bytes: &[u8]) -> Option<(Next, usize)> {
     Some((Next::Request(request), length))
 }
 
-/// The path of a target, which may have the absolute form, `http://host/path`.
+/// Returns the path of a request target. If the target is an absolute URL such as `http://host/path`, the
+/// scheme and the host are removed.
 fn without_origin(target: &str) -> &str {
     match target.split_once("://") {
         Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "http" | "https") => {

@@ -1,4 +1,4 @@
-//! `HttpService`: answers the requests of a connection.
+//! Routes the HTTP requests of a connection and sends the responses.
 
 use std::sync::Arc;
 
@@ -15,35 +15,38 @@ use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
 use crate::sys::random_bits;
 
-/// The page. `NONCE` stands for a random text, by which the browser knows the page's own script
-/// and style, and runs no others.
+/// The status page. `NONCE` is replaced by a random string in each response. The content security policy lets
+/// the browser use only the script and the style sheet that carry this string.
 const PAGE: &str = include_str!("page.html");
 
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
-/// The longest key that is looked up, in bytes.
+/// The maximum length in bytes of a key that `/key.json` looks up.
 const MAX_KEY: usize = 1024;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Headers of every answer: other origins can neither embed nor read it, and it is not kept. A site whose name
-/// resolves to this node is the same origin. `Host` is not checked against that, because proxies pass on any name.
+/// The headers of every response. They disable caching, and stop other origins from embedding or reading the
+/// response.
+///
+/// They do not protect against DNS rebinding, because a site whose name resolves to this node counts as the
+/// same origin. Checking the `Host` header would prevent that, but proxies may forward any host name.
 const HEADERS: &str = "Allow: GET, HEAD\r\nCache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
     Referrer-Policy: no-referrer\r\nCross-Origin-Resource-Policy: same-origin\r\n";
 
-/// What the connections of an HTTP port speak.
+/// The protocol that serves the connections of the HTTP port.
 pub(crate) struct HttpService {
     source: Arc<dyn Source>,
     cache: Cache,
 }
 
-/// An answer without its length.
+/// An HTTP response. Its `Content-Length` header is added when it is encoded.
 struct Answer {
     status: &'static str,
     content_type: &'static str,
-    /// More header lines.
+    /// Header lines to send in addition to [`HEADERS`].
     headers: String,
     body: Arc<Vec<u8>>,
 }
@@ -58,7 +61,7 @@ impl Answer {
         }
     }
 
-    /// The answer as bytes.
+    /// Returns the bytes to send. The body is left out in the response to a HEAD request.
     fn encode(&self, is_head: bool, keeps_alive: bool) -> Vec<u8> {
         let (status, of, length) = (self.status, self.content_type, self.body.len());
         let connection = if keeps_alive { "keep-alive" } else { "close" };
@@ -107,7 +110,7 @@ impl Protocol for HttpService {
 }
 
 impl HttpService {
-    /// A service that shows this source.
+    /// Creates a service that shows the data of `source`.
     pub(crate) fn new(source: Arc<dyn Source>) -> HttpService {
         HttpService {
             source,
@@ -123,7 +126,9 @@ impl HttpService {
             "/livez" => Answer::new(OK, TEXT, "ok\n"),
             "/readyz" if is_ready(source) => Answer::new(OK, TEXT, "ready\n"),
             "/readyz" => {
-                let why = source.alarm().unwrap_or("joining or leaving".into());
+                let why = source
+                    .alarm()
+                    .unwrap_or("the node is joining or leaving the cluster".into());
                 Answer::new(UNAVAILABLE, TEXT, why + "\n")
             }
             "/metrics" => {
@@ -132,15 +137,16 @@ impl HttpService {
             }
             "/status.json" => self.cached(b"", || source.status()),
             "/key.json" if request.query.len() <= MAX_KEY => {
-                // A slash, so that no key is the question for the status.
+                // Prefix a slash, so that the empty key does not share the cache slot of the status.
                 let question = [b"/", &request.query[..]].concat();
                 self.cached(&question, || source.key(&request.query))
             }
-            _ => Answer::new("404 Not Found", TEXT, "there is no such page\n"),
+            _ => Answer::new("404 Not Found", TEXT, "page not found\n"),
         }
     }
 
-    /// A JSON answer, and what this node knows, computed at most once a second.
+    /// Returns the JSON from `ask`, with this node's own view added as `here`. The response is cached, so it
+    /// is computed at most once per second.
     fn cached(&self, question: &[u8], ask: impl FnOnce() -> Result<Value, Error>) -> Answer {
         let answer = self.cache.get(question, || {
             let mut answer = ask().unwrap_or_else(|e| json!({ "error": e.to_string() }));
@@ -152,12 +158,16 @@ impl HttpService {
                 body,
                 ..Answer::new("200 OK", JSON, "")
             },
-            None => Answer::new(UNAVAILABLE, TEXT, "too much is asked at once\n"),
+            None => Answer::new(
+                UNAVAILABLE,
+                TEXT,
+                "the node is handling too many requests; try again later\n",
+            ),
         }
     }
 }
 
-/// What only this node knows: its members as it sees them, and what it has logged of them.
+/// Returns this node's own view of the cluster: the members that it knows, and its recent membership events.
 fn here(source: &dyn Source) -> Value {
     let node = source.node();
     let members = node.members();
@@ -174,7 +184,7 @@ fn here(source: &dyn Source) -> Value {
     })
 }
 
-/// Has the node joined, and does it serve? Not while it leaves.
+/// Returns true if the node has joined the cluster, is serving clients, is not leaving, and has no alarm.
 fn is_ready(source: &dyn Source) -> bool {
     let node = source.node();
     let is_leaving = node.endpoint().shutdown().is_requested();
