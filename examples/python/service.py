@@ -1,4 +1,4 @@
-"""`thrifty_p2p.service` for programs that have this folder on their path, or run this file."""
+"""Re-exports `thrifty_p2p.service` for scripts that import from this directory. Run it to start a node."""
 
 from thrifty_p2p.address import location_of, name_of
 from thrifty_p2p.service import FAILURES, Node, calling, main, options, serve

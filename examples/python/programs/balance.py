@@ -1,4 +1,4 @@
-"""Prints how evenly keys are spread over 3, 10 and 50 nodes, as multiples of an equal share."""
+"""Prints how evenly keys are spread over 3, 10 and 50 nodes. A load of 1.00 is exactly an equal share."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from statistics import median
 from thrifty_p2p import Ring
 
 NETWORKS = 25
-KEYS = 1000  # for each node
+KEYS = 1000  # the number of keys per node
 
 
 def loads(ring: Ring, choices: int) -> list[float]:
-    """Each key goes to the one of its first owners that has the fewest keys so far."""
+    """Assigns each key to the least loaded of its first `choices` owners, and returns each node's load."""
     counts: Counter[str] = Counter()
     for key in range(KEYS * len(ring.nodes)):
         counts[min(ring.owners(f"file{key}", choices), key=counts.__getitem__)] += 1

@@ -1,7 +1,9 @@
-"""Measures one Python thread at a store, and with redis-py at a Redis with two replicas, in turns.
+"""Compares the throughput of one Python thread against a store and against Redis with two replicas.
 
-Each write to Redis is sent in one pipeline with `WAIT 2`, so both have three copies after one round trip.
-Needs `pip install redis hiredis`. Writes and deletes the keys benchmark:0 to benchmark:999.
+The two systems are measured alternately. Each write to Redis is pipelined with `WAIT 2`, so that in both
+systems a write is on three nodes after one round trip.
+
+Requires `pip install redis hiredis`. The benchmark writes and deletes the keys benchmark:0 to benchmark:999.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ Call = Callable[[list[bytes]], object]
 
 
 def rate(call: Call, batch: int, seconds: float) -> float:
-    """Keys a second, with so many in each call."""
+    """Repeats `call` with `batch` keys at a time for `seconds`, and returns the number of keys per second."""
     began, done = time.perf_counter(), 0
     while (passed := time.perf_counter() - began) < seconds:
         first = done % len(KEYS)

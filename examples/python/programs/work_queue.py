@@ -1,16 +1,22 @@
-"""Runs a command for each task, on many machines, until all tasks are done although machines die.
+"""Runs a command once per task, spread over many machines, and finishes all tasks even if machines fail.
 
-Each machine has a store node and runs the same line with the same tasks, one a line:
+Each machine runs a store node and the same command line. Every worker reads the same list of tasks from
+stdin, one task per line:
 
     find /data -name '*.gz' | python work_queue.py sums sha256sum
 
-A task has the key JOB/TASK. No value: it is open. "running WORKER", which expires unless it is renewed:
-it is claimed. "done OUTPUT" or "failed STATUS": it is finished. Each step is a conditional write, so a
-task is finished once in the store. Its command runs again if a worker dies or hangs before that.
+The state of a task is stored under the key JOB/TASK:
 
-A worker takes the share of its node first, as `locatekeys --mine` prints it, so workers seldom compete.
-Then it helps with what is left. It prints the tasks that it has finished, and ends when all are: with 1
-if one has failed.
+    no value                        The task has not been claimed.
+    "running WORKER"                A worker has claimed the task. The claim expires unless it is renewed.
+    "done OUTPUT", "failed STATUS"  The task is finished.
+
+Every change of state is a conditional write, so only one result is stored for each task. The command itself
+may run more than once, if a worker dies or hangs before it has stored the result.
+
+A worker starts with the tasks that its own node owns (the tasks that `locatekeys --mine` prints), so workers
+rarely compete for a task. Then it helps with the remaining tasks. It prints each task that it finishes, and
+exits when all tasks are finished. The exit status is 1 if any task failed.
 """
 
 from __future__ import annotations
@@ -26,13 +32,13 @@ import time
 from thrifty_p2p import Conflict, Error, Store
 
 CLAIM = f"running {socket.gethostname()}/{os.getpid()}"
-MAX_OUTPUT = 1024 * 1024  # bytes that are kept
-HELPED = 20  # tasks of others between two looks at the store
-PAUSE = 0.5  # seconds, while all tasks that are left are claimed
+MAX_OUTPUT = 1024 * 1024  # how many bytes of a command's output are stored
+HELPED = 20  # how many tasks of other nodes a worker tries before it rereads the task states
+PAUSE = 0.5  # how many seconds to wait when all remaining tasks are claimed
 
 
 def run(store: Store[bytes], key: str, command: list[str], lease: float) -> None:
-    """Claims a task, runs it and stores its result. Raises `Conflict` if another worker has it."""
+    """Claims a task, runs it and stores its result. Raises `Conflict` if another worker holds the claim."""
     version = store.put(key, CLAIM, ttl=lease, if_version=0)
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
         try:
@@ -50,7 +56,10 @@ def run(store: Store[bytes], key: str, command: list[str], lease: float) -> None
 
 
 def share(store: Store[bytes], tasks: list[str], node: str | None) -> list[str]:
-    """None of them if the worker has no node just now: it can still help."""
+    """Returns the tasks that this worker's node owns.
+
+    Returns an empty list if the node is unavailable, so that the worker can still help with other tasks.
+    """
     try:
         return store.share_of(tasks, node)
     except Error:
@@ -58,7 +67,7 @@ def share(store: Store[bytes], tasks: list[str], node: str | None) -> list[str]:
 
 
 def work(store: Store[bytes], tasks: list[str], options: argparse.Namespace) -> int:
-    """Works until all tasks are finished. Returns how many have failed."""
+    """Runs tasks until all of them are finished, and returns the number of failed tasks."""
     failed = 0
     while tasks:
         states = dict(zip(tasks, store.get_many(f"{options.job}/{task}" for task in tasks)))
@@ -70,7 +79,7 @@ def work(store: Store[bytes], tasks: list[str], options: argparse.Namespace) -> 
                 run(store, f"{options.job}/{task}", [*options.command, task], options.lease)
             except Conflict:
                 continue
-            except Error as e:  # the next look tells what became of it
+            except Error as e:  # the next round rereads the task's state from the store
                 print(f"{task}: {e}", file=sys.stderr)
                 time.sleep(PAUSE)
                 break
@@ -82,10 +91,12 @@ def work(store: Store[bytes], tasks: list[str], options: argparse.Namespace) -> 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--of", metavar="HOST:PORT", help="this worker's node; by default that of this host")
+    parser.add_argument("--of", metavar="HOST:PORT", help="this worker's node (default: a node on this host)")
     parser.add_argument("--lease", type=float, default=10, help="seconds until a dead worker's claim expires")
-    parser.add_argument("job", help="the prefix of the keys")
-    parser.add_argument("command", nargs=argparse.PARSER, help="gets the task as its last argument")
+    parser.add_argument("job", help="name of the job, which is used as the prefix of its keys")
+    parser.add_argument(
+        "command", nargs=argparse.PARSER, help="command to run, with the task added as its last argument"
+    )
     options = parser.parse_args()
     tasks = [os.fsdecode(line) for line in sys.stdin.buffer.read().splitlines() if line]
     try:

@@ -1,4 +1,4 @@
-"""Names of nodes, `address:port`, from what people write and from the wire."""
+"""Converts user input and Thrift locations into node names, which have the form `address:port`."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ FIRST_PORT = 9900
 
 
 def parse(peer: str) -> str:
-    """The name of `HOST` or `HOST:PORT`. An IPv6 address may be in brackets."""
+    """Converts `HOST` or `HOST:PORT` into a node name. An IPv6 address may be enclosed in brackets."""
     bare = peer.removeprefix("[").removesuffix("]")
     has_port = ":" in bare and not _is_ipv6(bare)
     host, _, port = peer.rpartition(":") if has_port else (bare, "", str(FIRST_PORT))
     host = host.strip("[]")
     if not host or set(host) & set("/ ") or not port.isdecimal() or not 0 < int(port) < 65536:
-        raise ValueError(f"{peer!r} is no peer: write HOST or HOST:PORT, with a port from 1 to 65535")
+        raise ValueError(f"invalid peer {peer!r}: use HOST or HOST:PORT, with a port from 1 to 65535")
     return f"{host}:{int(port)}"
 
 
@@ -32,10 +32,13 @@ def _is_ipv6(text: str) -> bool:
 
 
 def given_peers(peers: Collection[str]) -> list[str]:
-    """The names of these peers, or else of those in THRIFTY_PEER. A text may have several: `A,B:9901`."""
+    """Returns the node names of `peers`, or of the peers in THRIFTY_PEER if `peers` is empty.
+
+    One string may list several peers separated by commas, as in `A,B:9901`.
+    """
     for peer in peers:
         if not isinstance(peer, str):
-            raise TypeError(f"a peer is a str such as 'localhost:9900', not {type(peer).__name__}")
+            raise TypeError(f"a peer must be a str such as 'localhost:9900', not {type(peer).__name__}")
     text = ",".join(peers) or os.environ.get("THRIFTY_PEER")
     return [parse(peer.strip()) for peer in text.split(",")] if text else []
 
@@ -46,7 +49,7 @@ def split(name: str) -> tuple[str, int]:
 
 
 def name_of(location: Location) -> str:
-    """The node's name on the ring. A port's 16 bits are unsigned, though Thrift has them signed."""
+    """Returns the node's name on the ring. Thrift's 16-bit port is signed, so it is converted to unsigned."""
     return f"{location.address}:{location.port & 0xFFFF}"
 
 
@@ -60,7 +63,7 @@ def family_of(address: str) -> socket.AddressFamily:
 
 
 def resolve(host: str) -> list[str]:
-    """The addresses of a host, IPv4 first. Empty if its name does not resolve."""
+    """Returns the addresses of a host, with IPv4 first, or an empty list if the name does not resolve."""
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
@@ -69,19 +72,23 @@ def resolve(host: str) -> list[str]:
 
 
 def is_local(name: str) -> bool:
-    """Has this node an address of this host? No packet is sent."""
+    """Returns true if the node's address belongs to this host. The check does not send any packets."""
     address, port = split(name)
     try:
         with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
             probe.bind((address, 0))
-            probe.connect((address, port))  # some hosts bind any address, but have no route from it
+            # Some hosts allow binding to any address, so also check that there is a route from it.
+            probe.connect((address, port))
     except OSError:
         return False
     return True
 
 
 def matching(peer: str, nodes: Collection[str]) -> set[str]:
-    """The nodes that a person means by `peer`. A loopback address stands for any address of this host."""
+    """Returns the nodes that match `peer`, an address that the user gave.
+
+    A loopback address that has no exact match stands for any other address of this host.
+    """
     if peer in nodes:
         return {peer}
     host, port = split(parse(peer))
@@ -94,7 +101,7 @@ def matching(peer: str, nodes: Collection[str]) -> set[str]:
 
 
 def own_address(peers: Iterable[str]) -> str:
-    """The address of this host on the route to the peers; loopback if there is no other one."""
+    """Returns the local address that this host uses to reach the peers, or loopback if there is no other."""
     found = []
     for host, port in map(split, peers):
         for address in resolve(host)[:1]:

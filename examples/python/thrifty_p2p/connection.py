@@ -1,4 +1,4 @@
-"""`Connection`: a socket to one process, and what its failures mean."""
+"""A Thrift connection to one node, and the error messages for the ways in which it can fail."""
 
 from __future__ import annotations
 
@@ -15,14 +15,15 @@ from thrift.transport.TTransport import TBufferedTransport, TTransportException
 from .address import split
 from .gen.diststore import Store
 
-CONNECT_TIMEOUT = 1.0  # seconds, like all times
-CLOCK_AGE = 30.0  # after which the clock of a node is asked for again
+CONNECT_TIMEOUT = 1.0  # in seconds, like all durations in this module
+CLOCK_AGE = 30.0  # how long a reading of a node's clock is used before the node is asked again
 MAX_VALUE = 16 * 1024 * 1024
 BUFFER = 64 * 1024
 
 FAILURES = (TTransportException, TApplicationException, TProtocolException, OSError, UnicodeError)
 
-# Goes on while a laptop sleeps, as the clocks of the nodes do. Linux's `time.monotonic` stands still.
+# This clock keeps running while the machine is suspended, as the nodes' clocks do. On Linux,
+# `time.monotonic` stops during a suspend.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
 
@@ -31,7 +32,7 @@ def now() -> float:
 
 
 class CallFailed(Exception):
-    """One node gave no result. If that `is_final`, another attempt there would end the same way."""
+    """A call to one node failed. If `is_final` is true, retrying on that node would fail in the same way."""
 
     def __init__(self, reason: str, is_final: bool = False) -> None:
         super().__init__(reason)
@@ -39,23 +40,24 @@ class CallFailed(Exception):
 
     @staticmethod
     def of(node: str, cause: Exception) -> CallFailed:
-        """What one of `FAILURES` means."""
+        """Converts one of the exceptions in `FAILURES` into a `CallFailed` that explains it."""
         if isinstance(cause, ConnectionRefusedError):
             return CallFailed(f"nothing listens at {node}", True)
         if isinstance(cause, (socket.gaierror, UnicodeError)):
             return CallFailed(f"cannot resolve {node}: {cause}", True)
         if isinstance(cause, socket.timeout):
-            return CallFailed(f"{node} does not answer in time")
+            return CallFailed(f"{node} did not answer in time")
         if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError):
-            return CallFailed(f"no trust between {node} and this program: {cause}", True)
+            return CallFailed(f"cannot establish a trusted TLS connection to {node}: {cause}", True)
         if isinstance(cause, TProtocolException):
             hint = (
-                "check that this is the node's --port, not its --http port or another program's; "
-                "if it has TLS, give tls=Tls(cert, key, ca) or set THRIFTY_TLS_CERT, _KEY and _CA"
+                "check that this is the node's --port, and not its --http port or another service's port; "
+                "if the node uses TLS, pass tls=Tls(cert, key, ca) or set THRIFTY_TLS_CERT, THRIFTY_TLS_KEY "
+                "and THRIFTY_TLS_CA"
             )
-            return CallFailed(f"{node} does not answer in Thrift: {hint}", True)
+            return CallFailed(f"{node} did not answer with a Thrift message: {hint}", True)
         if is_unknown_method(cause):
-            return CallFailed(f"{node} is a node of another kind: {cause}", True)
+            return CallFailed(f"{node} is a different kind of node and lacks this method: {cause}", True)
         return CallFailed(f"the call to {node} failed: {cause}")
 
 
@@ -64,7 +66,10 @@ def is_unknown_method(error: BaseException | None) -> bool:
 
 
 class Stream:
-    """A socket as Thrift's buffer needs it. Thrift's own sockets log failures and hide their causes."""
+    """Adapts a socket to the interface that Thrift's buffered transport needs.
+
+    Thrift's own socket classes are not used, because they log failures and hide the causes.
+    """
 
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
@@ -85,11 +90,14 @@ class Stream:
         return b"".join(parts)
 
     def flush(self) -> None:
-        """`write` has sent everything."""
+        """Does nothing, because `write` sends all data immediately."""
 
 
 class Connection:
-    """A connection to the node `name`, for one thread at a time. Its methods raise one of `FAILURES`."""
+    """A connection to the node `name`. Only one thread may use it at a time.
+
+    When the connection fails, its methods raise one of the exceptions in `FAILURES`.
+    """
 
     def __init__(self, name: str, tls: ssl.SSLContext | None, timeout: float) -> None:
         host, port = split(name)
@@ -99,13 +107,14 @@ class Connection:
         try:
             self._socket = tls.wrap_socket(plain, server_hostname=host) if tls else plain
         except (ssl.SSLEOFError, ConnectionError) as e:
-            raise ssl.SSLError(ssl.SSL_ERROR_EOF, "it ends the handshake, as a node without TLS does") from e
+            reason = "the node closed the connection during the handshake; it may be running without TLS"
+            raise ssl.SSLError(ssl.SSL_ERROR_EOF, reason) from e
         transport = TBufferedTransport(Stream(self._socket), BUFFER)
         protocol = TBinaryProtocolAccelerated(transport, strictRead=True, string_length_limit=MAX_VALUE)
         self.name = name
         self.stub = Store.Client(protocol)
         self.used_at = now()
-        self.is_reusable = True  # not with a node of the original, which serves one connection at a time
+        self.is_reusable = True  # false for a legacy node, which serves only one connection at a time
         self._clock, self._clock_at = 0, float("-inf")
 
     def set_timeout(self, timeout: float) -> None:
@@ -113,11 +122,14 @@ class Connection:
             self._socket.settimeout(timeout)
 
     def by_its_clock(self, moment: float) -> int:
-        """A time of `now` in the milliseconds of a store's process, or a little earlier."""
+        """Converts a time from `now()` to the store node's clock, in milliseconds.
+
+        The result may be slightly early, but it is never late.
+        """
         if now() - self._clock_at > CLOCK_AGE:
             self._clock, self._clock_at = self.stub.write_as_primary([], 0).clock, now()
         return self._clock + int((moment - self._clock_at) * 1000) - 1
 
     def close(self) -> None:
-        """Sends nothing, so a forked process can close what its parent still uses."""
+        """Closes the socket without sending anything, so a forked child does not disturb its parent."""
         self._socket.close()

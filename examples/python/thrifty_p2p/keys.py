@@ -1,4 +1,4 @@
-"""Keys and values as callers give them, and their bytes."""
+"""The types that callers may pass as keys and values, and their conversion to bytes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ K = TypeVar("K", bound=Key)
 
 
 def as_bytes(data: Key, what: str = "key") -> bytes:
-    """Text as UTF-8. The name of a file gets the bytes that it has on disk, also if they are no UTF-8."""
+    """Converts a key or a value to bytes. `what` names the argument in error messages.
+
+    Text is encoded as UTF-8. A file name keeps the bytes that it has on disk, even if they are not UTF-8.
+    """
     if type(data) is bytes:
         return data
     if isinstance(data, str):
@@ -21,11 +24,11 @@ def as_bytes(data: Key, what: str = "key") -> bytes:
         return bytes(data)
     if isinstance(data, os.PathLike) and what != "value":
         return os.fsencode(data)
-    raise TypeError(f"a {what} is str or bytes, not {type(data).__name__}: {data!r:.60}")
+    raise TypeError(f"a {what} must be str or bytes, not {type(data).__name__}: {data!r:.60}")
 
 
 def several(keys: Iterable[K]) -> list[K]:
-    """A list of keys. One key in its place would be taken for its letters."""
+    """Returns the keys as a list. Rejects a single string, which would be treated as a list of characters."""
     if isinstance(keys, (str, bytes)):
-        raise TypeError(f"give a list of keys, not one key: {keys!r:.60}")
+        raise TypeError(f"expected a list of keys, not one key: {keys!r:.60}")
     return list(keys)

@@ -1,4 +1,4 @@
-"""`Network`: members, owners and events, for a program that is no member itself."""
+"""`Network`, a client that looks up a cluster's members, key owners and events without joining it."""
 
 from __future__ import annotations
 
@@ -17,31 +17,36 @@ from .ring import Ring
 from .share import MAX_AGE, Share, follow
 from .tls import Tls
 
-MAX_TIMEOUT = 15.0  # seconds; nodes remember the ids of writes only a little longer
-EVENT_WAIT = 3.0  # for which a node is asked to wait for an event
+MAX_TIMEOUT = 15.0  # in seconds; nodes can deduplicate a retried write for only slightly longer than this
+EVENT_WAIT = 3.0  # how many seconds a node waits for a new event before it replies without one
 
 Members = dict[str, dict[str, str]]
 N = TypeVar("N", bound="Network")
 
 
 class Event(NamedTuple):
-    """What a node has seen. `kind` is joined, left, suspected, refuted, down, restarted, tags_changed,
-    ring_changed or notice; or gap: events may be missing here, ask for the members."""
+    """A change in the cluster, as observed by one node.
+
+    `kind` is one of joined, left, suspected, refuted, down, restarted, tags_changed, ring_changed, notice
+    and gap. A gap means that events may have been missed, so call `members()` to get the current state.
+    """
 
     kind: str
-    text: str  # the line of the node's log
-    location: str | None = None  # the member that it is about
-    at: float | None = None  # in seconds since 1970
+    text: str  # the line that the node logged for the event
+    location: str | None = None  # the member that the event is about
+    at: float | None = None  # when the event happened, in seconds since 1970
     tags: dict[str, str] | None = None
-    moved: float | None = None  # the share of all keys that have another owner
+    moved: float | None = None  # the fraction of all keys whose owner changed
 
 
 class Network:
-    """A client of a network of any service. Threads and forked processes can share it.
+    """A client for a cluster of any service. It can be shared between threads and forked processes.
 
-    Each peer is `HOST` or `HOST:PORT`, and one that is up is enough. Without peers they are those of
-    THRIFTY_PEER, or a node on this host. `tls` is by default that of THRIFTY_TLS_CERT, _KEY and _CA.
-    A call is given up after `timeout` seconds. All calls, and the constructor, can raise `Unavailable`.
+    Each peer is `HOST` or `HOST:PORT`, and only one of the peers needs to be up. If no peers are given, the
+    client uses the peers in THRIFTY_PEER, or else looks for a node on this host.
+
+    `tls` defaults to the files named in THRIFTY_TLS_CERT, THRIFTY_TLS_KEY and THRIFTY_TLS_CA. A call fails
+    after `timeout` seconds. The constructor and all calls can raise `Unavailable`.
     """
 
     _service = "locator.Locator"
@@ -50,9 +55,9 @@ class Network:
         self, *peers: str, tls: Tls | ssl.SSLContext | None = None, timeout: float = MAX_TIMEOUT
     ) -> None:
         if not 0 < timeout <= MAX_TIMEOUT:
-            raise ValueError(f"timeout is more than 0 and at most {MAX_TIMEOUT:g} seconds, not {timeout}")
+            raise ValueError(f"timeout must be above 0 and at most {MAX_TIMEOUT:g} seconds, not {timeout}")
         if tls is not None and not isinstance(tls, (Tls, ssl.SSLContext)):
-            raise TypeError(f"tls is Tls(cert, key, ca) or an SSLContext, not {type(tls).__name__}")
+            raise TypeError(f"tls must be Tls(cert, key, ca) or an SSLContext, not {type(tls).__name__}")
         self._timeout = timeout
         self._peers = Peers(given_peers(peers), self._service, tls or Tls.of_environment())
         self._ring, self._ring_at = Ring([]), float("-inf")
@@ -69,36 +74,41 @@ class Network:
         self.close()
 
     def close(self) -> None:
-        """Closes the connections that no call uses. The next call opens new ones."""
+        """Closes all idle connections. The client stays usable and opens new connections when needed."""
         self._peers.close()
 
     def members(self) -> dict[str, dict[str, str]]:
-        """The nodes on the ring, each with its tags."""
+        """Returns a dictionary that maps the name of each node on the ring to the node's tags."""
         return self._peers.learn(_members, self._deadline())
 
     def ring(self) -> Ring:
-        """The ring as it was half a second ago or later."""
+        """Returns the cluster's hash ring. The result is cached for up to half a second."""
         if not 0 <= now() - self._ring_at < MAX_AGE:
             self._ring, self._ring_at = self._ring.of(self.members()), now()
         return self._ring
 
     def owner(self, key: Key) -> str:
-        """The node that owns a key."""
+        """Returns the name of the node that owns a key."""
         return self.ring().owners(key, 1)[0]
 
     def share_of(
         self, keys: Iterable[K], node: str | None = None, *, tags: Mapping[str, str] | None = None
     ) -> list[K]:
-        """The keys that `node` owns, by default the nodes of this host. With `tags` all keys are spread
-        over the nodes that have them. Raises `Unavailable` if there is no such node."""
+        """Returns the keys among `keys` that `node` owns. `node` defaults to all nodes on this host.
+
+        If `tags` is given, the keys are divided among only the nodes that have those tags. Raises
+        `Unavailable` if `node` is not a member, or if no member has the tags.
+        """
         share = self._first_share(node, tags or {})
         return [key for key in several(keys) if share.has(key)]
 
     def follow(
         self, keys: Iterable[K], node: str | None = None, *, tags: Mapping[str, str] | None = None
     ) -> Iterator[K]:
-        """Yields the keys of `share_of`, and then waits for those that the node takes over. Each key
-        comes once at most. It ends only when all have come."""
+        """Yields the same keys as `share_of`, and then waits and yields keys as the node takes them over.
+
+        Each key is yielded at most once. The iterator ends only when every key has been yielded.
+        """
         share = self._first_share(node, tags or {})
 
         def look() -> Share:
@@ -109,8 +119,10 @@ class Network:
         return follow(several(keys), look)
 
     def events(self) -> Iterator[Event]:
-        """Yields the events from this call on, as one node sees them. If it fails, another one is
-        followed, after an event of the kind `gap`."""
+        """Yields the events that one node observes, starting from the time of this call.
+
+        If that node fails, the iterator yields an event of the kind `gap` and continues with another node.
+        """
         followed, last = "", -1
 
         def next_events(node: Connection) -> list[Event]:
@@ -118,14 +130,16 @@ class Network:
             is_same = node.name == followed
             reply = node.stub.events(last if is_same else -1, int(EVENT_WAIT * 1000))
             followed, last = node.name, reply.last
-            gap = Event("gap", f"following {node.name}; events may be missing here")
+            gap = Event("gap", f"now following {node.name}; some events may have been missed")
             return ([] if is_same and not reply.is_gap else [gap]) + list(map(_event, reply.events))
 
         def forever() -> Iterator[Event]:
             while True:
                 events = self._peers.ask(next_events, self._deadline(), EVENT_WAIT)
-                with suppress(Unavailable):  # the next call tells, after these events
-                    self.members()  # a node that has joined can be followed too
+                # Refresh the members, so that a node that has just joined can be followed too. If this
+                # fails, yield the events anyway and let the next request report the failure.
+                with suppress(Unavailable):
+                    self.members()
                 yield from events
 
         self._peers.ask(next_events, self._deadline())
@@ -147,7 +161,7 @@ class Network:
     def _first_share(self, node: str | None, tags: Mapping[str, str]) -> Share:
         share = self._share(node, tags, self._ring)
         if not share.nodes:
-            raise Unavailable(f"no member is at {node or 'an address of this host'}")
+            raise Unavailable(f"the cluster has no member at {node or 'an address of this host'}")
         if not share.ring.nodes:
             raise Unavailable(f"no member has the tags {dict(tags)}")
         return share
@@ -163,7 +177,7 @@ def _members(node: Connection) -> tuple[str, Members, Members]:
     tags = {name_of(member.location): member.tags for member in gossip.members}
     members = {name: tags.get(name) or {} for name in sorted(map(name_of, node.stub.get_all()))}
     if gossip.joins is not None or not members:
-        raise CallFailed(f"{node.name} is joining or leaving its network")
+        raise CallFailed(f"{node.name} is joining or leaving its cluster")
     return gossip.network, members, members
 
 

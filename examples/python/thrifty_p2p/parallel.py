@@ -1,4 +1,4 @@
-"""Several calls at the same time, so that nodes that hang are waited for once."""
+"""Calls several nodes in parallel, so that the timeouts of unresponsive nodes do not add up."""
 
 from __future__ import annotations
 
@@ -11,6 +11,9 @@ T = TypeVar("T")
 
 
 def at_each(nodes: Collection[str], call: Callable[[str], T]) -> dict[str, T]:
-    """The result for each node. Raises `RuntimeError` if no thread can be started, as when Python exits."""
+    """Runs `call` for each node in parallel, and returns the results by node name.
+
+    Raises `RuntimeError` if no thread can be started, for example while Python is exiting.
+    """
     with ThreadPoolExecutor(MAX_THREADS) as threads:
         return dict(zip(nodes, threads.map(call, nodes)))

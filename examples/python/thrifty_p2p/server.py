@@ -1,5 +1,7 @@
-"""`Server`: serves a Thrift processor with a thread for each connection. Unlike Thrift's own servers it
-can be stopped, so a notebook can start a node again."""
+"""A Thrift server that uses one thread per connection.
+
+Unlike Thrift's own servers it can be stopped, so that a node can be restarted from a notebook.
+"""
 
 from __future__ import annotations
 
@@ -17,28 +19,32 @@ from .address import family_of
 from .connection import FAILURES, MAX_VALUE, Stream
 from .errors import Error
 
-MAX_CONNECTIONS = 512  # beyond it the oldest is closed
+MAX_CONNECTIONS = 512  # above this limit, the oldest connection is closed
 IDLE_TIMEOUT = 600.0  # seconds
-STOP_CHECK = 0.1  # how often the listener looks whether it is to stop
+STOP_CHECK = 0.1  # how often the listening thread checks for a stop request, in seconds
 
 log = logging.getLogger("thrifty_p2p")
 
 
 class Server:
-    """Listens at the first free one of `ports`, as `name`. Calls wait until it is started."""
+    """Listens on the first free port in `ports`. The attribute `name` holds the resulting `address:port`.
+
+    Clients can connect immediately, but their calls wait until `start` is called.
+    """
 
     def __init__(self, address: str, ports: Iterable[int]) -> None:
         self._listener = _listen(address, ports)
         self._listener.settimeout(STOP_CHECK)
         self.name = "{}:{}".format(*self._listener.getsockname())
-        self._open: dict[socket.socket, None] = {}  # oldest first; changed by single, atomic operations
+        # The open connections, oldest first. No lock is needed, because each change is one atomic operation.
+        self._open: dict[socket.socket, None] = {}
         self._stopping, self._stopped = threading.Event(), threading.Event()
 
     def start(self, processor: TProcessor) -> None:
         threading.Thread(target=self._accept, args=(processor,), daemon=True).start()
 
     def stop(self) -> None:
-        """Frees the port and ends all connections."""
+        """Releases the port and closes all connections."""
         self._stopping.set()
         self._stopped.wait(50 * STOP_CHECK)
 
@@ -50,7 +56,7 @@ class Server:
                 threading.Thread(target=self._serve, args=(connection, processor), daemon=True).start()
             except socket.timeout:
                 continue
-            except (OSError, RuntimeError) as e:  # no descriptor, no thread
+            except (OSError, RuntimeError) as e:  # out of file descriptors or threads
                 log.debug("cannot serve a connection: %s", e)
                 self._stopping.wait(STOP_CHECK)
             self._end(list(self._open.copy())[:-MAX_CONNECTIONS])
@@ -61,7 +67,7 @@ class Server:
     def _end(self, sockets: list[socket.socket]) -> None:
         for one in sockets:
             self._open.pop(one, None)
-            with suppress(OSError):  # it is closed already
+            with suppress(OSError):  # the socket may already be closed
                 one.shutdown(socket.SHUT_RDWR)
 
     def _serve(self, connection: socket.socket, processor: TProcessor) -> None:
@@ -71,7 +77,7 @@ class Server:
             while True:
                 processor.process(protocol, protocol)
         except FAILURES as e:
-            log.debug("a connection has ended: %s", e)
+            log.debug("connection closed: %s", e)
         finally:
             self._end([connection])
             connection.close()
@@ -84,4 +90,4 @@ def _listen(address: str, ports: Iterable[int]) -> socket.socket:
             return socket.create_server((address, port), family=family_of(address))
         except OSError as e:
             failure = e
-    raise Error(f"cannot listen at {address}: {failure}")
+    raise Error(f"cannot listen on {address}: {failure}")

@@ -1,11 +1,12 @@
-"""`Node`: a member of a network of location nodes, inside a Python process.
+"""`Node`, which runs a location node inside a Python process.
 
-It speaks the methods of the original of 2009, so it has no tags and no TLS. `location` nodes call it by
-those too. Every second it asks each member for its list: so it finds dead members, and those whose
-`add` it has missed. That suits some dozens of nodes.
+The node implements the same Thrift methods as a legacy node (the original Python program of 2009), so it
+supports neither tags nor TLS. Nodes started with the `location` command use these methods to talk to it.
+Once per second, the node asks every member for its member list. This is how it detects dead members, and
+how it finds members whose `add` call it missed. The approach works for up to a few dozen nodes.
 
-A service of your own has an interface that extends `locator.Locator`. Its handler inherits from
-`Node`, sets `service_chain` and adds its methods, which find the owner of a key by `ring()`:
+To write your own service, define a Thrift interface that extends `locator.Locator`. Derive its handler from
+`Node`, set `service_chain`, and add your methods. They can look up the owner of a key with `ring()`:
 
     class Visits(Node):
         service_chain = [*Node.service_chain, "visits.Visits"]
@@ -39,12 +40,12 @@ from .ring import Ring
 from .server import Server, log
 from .share import Share, follow
 
-PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # one is chosen if none is given
-TIMEOUT = 1.0  # seconds, for a call to another node
-JOIN_TIMEOUT = 3.0  # for a peer that is just starting
+PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # the ports to try if no port is given
+TIMEOUT = 1.0  # the timeout for a call to another node, in seconds
+JOIN_TIMEOUT = 3.0  # how long to keep trying to join, in case the peer is still starting
 PROBE_PAUSE = 1.0
-DOWN_AFTER = 3  # probes in a row without an answer
-FORGET_AFTER = 600  # so many; until then the sides of a split find each other again
+DOWN_AFTER = 3  # a member is removed after this many consecutive failed probes
+FORGET_AFTER = 600  # a silent node is probed this many times, so the cluster can heal after a partition
 MAX_KNOWN = 5000
 
 N = TypeVar("N", bound="Node")
@@ -52,23 +53,28 @@ N = TypeVar("N", bound="Node")
 
 @contextmanager
 def calling(name: str) -> Iterator[Locator.Client]:
-    """A connection for some calls. It is closed at once: a node of the original serves one."""
+    """Opens a connection for a `with` block, and closes it when the block ends.
+
+    Keep the block short, because a legacy node serves only one connection at a time.
+    """
     with closing(Connection(name, None, TIMEOUT)) as connection:
         yield connection.stub
 
 
 class Node:
-    """A member and its handler, made by `Node.start()`. Its methods can be called by any thread.
+    """A cluster member and its Thrift handler. Create it with `Node.start()`. Its methods are thread-safe.
 
-    A method of the interface that it lacks is answered "unknown method", as by a node of the original."""
+    If a client calls a Thrift method that the class does not implement, the node replies with an "unknown
+    method" error, as a legacy node does.
+    """
 
     service_chain = ["locator.Base", "locator.Locator"]
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.leaving = threading.Event()
-        self._ring = Ring([name])  # of the members; replaced as a whole
-        self._lock = threading.Lock()  # held to replace the ring; never during a call
+        self._ring = Ring([name])  # immutable, so it can be read without the lock
+        self._lock = threading.Lock()  # held while replacing the ring, and never during a call to a node
         self._process = os.getpid()
         self._has_left = threading.Event()
 
@@ -81,11 +87,15 @@ class Node:
         bootstrap: bool = False,
         processor: type = Locator.Processor,
     ) -> N:
-        """Starts a node in threads of this process, and joins the first of the peers that answers.
+        """Starts a node in background threads, and joins the cluster of the first peer that responds.
 
-        Without peers they are those of THRIFTY_PEER, or nodes on this host. If none answers, the node
-        starts a network if no peer was named or it is one of them itself; else it raises `Unavailable`.
-        `bootstrap` starts one at once. `advertise` is by default the address on the route to the peers."""
+        If no peers are given, the node uses the peers in THRIFTY_PEER, or else looks for nodes on this
+        host. If no peer responds, this method raises `Unavailable`, with two exceptions. The node starts a
+        new cluster instead if no peers were named, or if it is one of the named peers itself.
+
+        With `bootstrap=True`, the node starts a new cluster without contacting any peer. `advertise` is the
+        node's address, and defaults to the local address that this host uses to reach the peers.
+        """
         named = [] if bootstrap else given_peers(peers)
         server = Server(advertise or own_address(named), PORTS if port is None else [port])
         node = cls(server.name)
@@ -113,45 +123,56 @@ class Node:
         self.close()
 
     def close(self) -> None:
-        """Leaves the network and frees the port. Does nothing in a process that was forked since."""
+        """Leaves the cluster and releases the port. Does nothing when called in a forked child process."""
         if self._process == os.getpid():
             self.leaving.set()
             self._has_left.wait(10 * TIMEOUT)
 
     def known(self) -> set[str]:
-        """The members."""
+        """Returns the names of the members that this node knows."""
         return set(self._ring.nodes)
 
     def ring(self) -> Ring:
-        """The ring of the members, for the owners of keys."""
+        """Returns the current hash ring, which can be used to look up the owners of keys."""
         return self._ring
 
     def wait_for(self, members: int, timeout: float = 600.0) -> None:
-        """Waits until there are so many members, this one included. Raises `Unavailable`."""
+        """Waits until the cluster has at least `members` members, including this node.
+
+        Raises `Unavailable` after `timeout` seconds, or if this node leaves the cluster.
+        """
         deadline = time.monotonic() + timeout
         while len(self._ring.nodes) < members:
             if time.monotonic() > deadline or self.leaving.is_set():
-                raise Unavailable(f"only {len(self._ring.nodes)} of {members} members are there")
+                raise Unavailable(
+                    f"only {len(self._ring.nodes)} of the {members} expected members have joined"
+                )
             pause()
 
     def owns(self, key: Key) -> bool:
-        """Is this node the owner of that key now?"""
+        """Returns true if this node currently owns the key."""
         return self._ring.owner(key) == self.name
 
     def share_of(self, keys: Iterable[K]) -> list[K]:
-        """The keys that this node owns now."""
+        """Returns the keys among `keys` that this node currently owns."""
         share = Share(self._ring, {self.name})
         return [key for key in several(keys) if share.has(key)]
 
     def follow(self, keys: Iterable[K]) -> Iterator[K]:
-        """Yields the keys of `share_of`, and then waits for those that this node takes over. Each key
-        comes once at most. It ends when all have come, or the node leaves."""
+        """Yields the same keys as `share_of`, and then waits and yields keys as this node takes them over.
+
+        Each key is yielded at most once. The iterator ends when every key has been yielded, or when this
+        node leaves the cluster.
+        """
         return follow(
             several(keys), lambda: None if self.leaving.is_set() else Share(self._ring, {self.name})
         )
 
     def join_network(self, peer: str) -> None:
-        """Takes the members from a peer, and tells it to add this node. Raises one of `FAILURES`."""
+        """Copies the member list from `peer`, and asks the peer to add this node to its cluster.
+
+        Raises one of the exceptions in `FAILURES` if a call fails.
+        """
         with calling(peer) as node:
             for name in self._members_at(node):
                 self._change(name, is_member=True)
@@ -163,7 +184,7 @@ class Node:
 
     def _members_at(self, node: Locator.Client) -> set[str]:
         if (found := node.service_type()) != self.service_type():
-            raise ConnectionError(f"it is a {found}, not a {self.service_type()}")
+            raise ConnectionError(f"the peer is a {found}, not a {self.service_type()}")
         return set(map(name_of, node.get_all()))
 
     def _join_any(self, peers: list[str], must_join: bool) -> None:
@@ -179,22 +200,25 @@ class Node:
             if not must_join:
                 return
             if time.monotonic() > deadline:
-                raise Unavailable(f"cannot join: {'; '.join(reasons)}")
+                raise Unavailable(f"cannot join the cluster: {'; '.join(reasons)}")
             pause()
 
     def _run(self, server: Server, peers: list[str]) -> None:
-        # Peers that started at the same time may have made networks of their own.
+        # Probe the named peers too. Peers that started at the same time may have formed separate clusters.
         misses = {f"{address}:{port}": 0 for host, port in map(split, peers) for address in resolve(host)[:1]}
         while not self.leaving.wait(PROBE_PAUSE):
-            with suppress(RuntimeError):  # no threads just now
+            with suppress(RuntimeError):  # no thread could be started, so try again in the next round
                 misses = self._probe_all(misses)
         self.leave_network()
         server.stop()
         self._has_left.set()
 
     def _probe_all(self, misses: dict[str, int]) -> dict[str, int]:
-        """Probes the members and the nodes of `misses`, which counts their failed probes in a row.
-        Returns the same for the next round. A node that others list is a member once it answers."""
+        """Probes all members and all nodes in `misses`, and adds or removes members accordingly.
+
+        `misses` maps a node to its number of consecutive failed probes. Returns the updated map for the
+        next round. A node that other members list becomes a member only after it has answered a probe.
+        """
         after: dict[str, int] = {}
         members = self.known()
         for name, listed in at_each({*members, *misses} - {self.name}, self._probe).items():
@@ -212,7 +236,10 @@ class Node:
         return after
 
     def _probe(self, name: str) -> set[str] | None:
-        """The members that a node lists: none if it refuses connections. None if it is silent."""
+        """Returns a node's member list, and asks the node to add this one if it is missing from the list.
+
+        Returns an empty set if the node refuses the connection, and None if it does not respond.
+        """
         try:
             with calling(name) as node:
                 listed = self._members_at(node)
@@ -231,7 +258,7 @@ class Node:
         log.info("%s %s", "added" if is_member else "removed", name)
 
     def _forward(self, method: str, name: str, authorities: set[str]) -> None:
-        """Forwards a change to the first member that does not know it and can be called."""
+        """Forwards a membership change to the first reachable member that is not in `authorities`."""
         for peer in sorted(self.known() - authorities):
             with suppress(*FAILURES), calling(peer) as node:
                 getattr(node, method)(location_of(name), list(map(location_of, sorted(authorities))))
@@ -252,10 +279,10 @@ class Node:
         log.info("members: %s", " ".join(self._ring.nodes))
 
     def die(self) -> None:
-        """As in the original, everyone who can connect can end the node."""
+        """Stops the node. As with a legacy node, any client that can connect may call this."""
         self.leaving.set()
 
-    # Those of locator.Locator. `authorities` are the nodes that know of the change already.
+    # The methods of locator.Locator. `authorities` lists the nodes that already know about the change.
 
     def join(self, location: Location) -> None:
         self.add(location, [])
@@ -281,7 +308,7 @@ class Node:
 
 
 def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> None:
-    """The whole program of a node: logs to stderr, and serves until ctrl-C, SIGTERM or `die()`."""
+    """Runs a node as the main program. Logs to stderr, and serves until Ctrl-C, SIGTERM or a `die()` call."""
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     for name in (signal.SIGINT, signal.SIGTERM):
         signal.signal(name, signal.default_int_handler)
@@ -304,10 +331,14 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
 
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Runs a location node.", add_help=False)
-    parser.add_argument("-h", "--host", metavar="PEER", help="joins the network of HOST:PORT")
-    parser.add_argument("-p", "--port", type=int, help="by default the first free one from 9900")
-    parser.add_argument("--advertise", metavar="ADDRESS", help="by default that on the route to PEER")
-    parser.add_argument("--help", action="help")
+    parser.add_argument("-h", "--host", metavar="PEER", help="join the cluster of the node at HOST:PORT")
+    parser.add_argument("-p", "--port", type=int, help="port to listen on (default: first free from 9900)")
+    parser.add_argument(
+        "--advertise",
+        metavar="ADDRESS",
+        help="address of this node (default: the local address that is used to reach PEER)",
+    )
+    parser.add_argument("--help", action="help", help="show this help and exit")
     return parser.parse_args()
 
 

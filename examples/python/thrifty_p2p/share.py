@@ -1,4 +1,4 @@
-"""`Share`: the keys that some nodes own, now and as members come and go."""
+"""Tracks which keys belong to a set of nodes while members join and leave."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import NamedTuple
 from .keys import K, Key
 from .ring import Ring
 
-MAX_AGE = 0.5  # seconds after which a follower looks at the members again
+MAX_AGE = 0.5  # how many seconds a member list is used before it is refreshed
 
 
 class Share(NamedTuple):
-    """The part of a ring that belongs to some of its nodes."""
+    """The part of a ring that a given set of nodes owns."""
 
     ring: Ring
     nodes: set[str]
@@ -23,8 +23,11 @@ class Share(NamedTuple):
 
 
 def follow(keys: list[K], look: Callable[[], Share | None]) -> Iterator[K]:
-    """Yields each key once, when it is in the share that `look` returns. Ends when that is None, or all
-    keys were yielded. A key that is lost before its turn is not yielded, unless it comes back."""
+    """Yields each key once, as soon as it belongs to the share that `look` returns.
+
+    The iterator ends when every key has been yielded, or when `look` returns None. If a key moves to another
+    node before it is yielded, it is held back until it returns to the share.
+    """
     share, looked_at = look(), time.monotonic()
     while keys and share is not None:
         at_start, has_changed, left = share, False, []

@@ -1,4 +1,4 @@
-"""`Status`: whether every key of a store has all its copies, by the rules of `storestatus`."""
+"""Checks whether every key of a store is fully replicated, using the same rules as `storestatus`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .peers import QUESTION_TIMEOUT, Peers
 
 
 class NodeStatus(NamedTuple):
-    """What one node holds."""
+    """The number of keys and bytes that one node stores, and whether it has finished rebalancing."""
 
     keys: int
     bytes: int
@@ -23,17 +23,17 @@ class NodeStatus(NamedTuple):
 
 @dataclass(frozen=True)
 class Status:
-    """A store at one moment. Nodes of the original are left out."""
+    """A snapshot of the health of a store. Legacy nodes are not included."""
 
-    is_safe: bool  # settled, with all copies; no member is out of reach, and no disk is full
-    is_settled: bool  # all nodes answer, and no key is on its way
-    safe_deaths: int  # how many nodes may die at once without the loss of a key
-    copies: int  # of each key, when settled
-    replicas: int  # how many there are to be
-    keys: int  # of many keys an estimate
-    nodes: dict[str, NodeStatus | None]  # None: it does not answer
-    out_of_reach: list[str]  # members that are down, and may be running beyond a split
-    full_disks: list[str]  # nodes that refuse values
+    is_safe: bool  # the store is settled and fully replicated, with no unreachable member and no full disk
+    is_settled: bool  # all nodes respond and have finished rebalancing
+    safe_deaths: int  # how many nodes can fail at the same time without losing a key
+    copies: int  # how many replicas each key has once the store is settled
+    replicas: int  # the configured number of replicas for each key
+    keys: int  # the number of keys, which is an estimate in a large store
+    nodes: dict[str, NodeStatus | None]  # the status of each node, or None if the node does not respond
+    out_of_reach: list[str]  # members that appear down but may be running behind a network partition
+    full_disks: list[str]  # nodes that refuse to store values because their disk is full
 
     def __str__(self) -> str:
         state = "settled" if self.is_settled else "not settled"
@@ -51,7 +51,8 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
         except CallFailed as e:
             return e
 
-    peers.close()  # by a kept connection, a node that has restarted would seem not to answer
+    # Use fresh connections. On an old connection, a node that has restarted would appear not to respond.
+    peers.close()
     nodes: dict[str, NodeStatus | None] = {}
     answers, full_disks = [], []
     for name, stats in at_each(members, stats_of).items():

@@ -1,4 +1,4 @@
-"""`Store`: the client of a key-value store."""
+"""`Store`, the client for the replicated key-value store."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from .status import Status
 from .tls import Tls
 
 MAX_KEY = 65_531
-MAX_PAGE = 65_536  # keys
-MAX_BATCH_KEYS = 512  # they share one timeout, and a busy node must copy them within a second
-MAX_BATCH_BYTES = 1024 * 1024  # unless one pair is larger
-ITEMS = 256  # values that `items` holds at a time
-MAX_TTL = 1e15  # seconds; their milliseconds fit into 64 bits
-PAGE_WAIT = 10.0  # seconds for which a node waits for the others' keys
+MAX_PAGE = 65_536  # the maximum number of keys in a page
+MAX_BATCH_KEYS = 512  # a batch has one timeout, and a busy node must be able to replicate it within a second
+MAX_BATCH_BYTES = 1024 * 1024  # a single pair that is larger than this is sent in its own batch
+ITEMS = 256  # how many values `items` fetches at a time
+MAX_TTL = 1e15  # in seconds; the same duration in milliseconds must fit into 64 bits
+PAGE_WAIT = 10.0  # how many seconds a node may spend collecting a page of keys from the other nodes
 
 V = TypeVar("V", bytes, str)
 T = TypeVar("T")
@@ -34,16 +34,16 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Entry(Generic[V]):
-    """What a key has."""
+    """The value of a key, with its version and its expiry time."""
 
     value: V | None
-    version: int  # names this value among all that the key ever has; 0 without a value
-    expires_at: float | None  # in seconds since 1970
+    version: int  # unique among all values that the key ever has, or 0 if the key has no value
+    expires_at: float | None  # in seconds since 1970, or None if the value does not expire
 
 
 @dataclass(frozen=True)
 class ListedKey(Generic[V]):
-    """A key that has a value of `size` bytes."""
+    """A key in a listing, with the size of its value in bytes and its version."""
 
     key: V
     size: int
@@ -52,17 +52,21 @@ class ListedKey(Generic[V]):
 
 @dataclass(frozen=True)
 class Page(Generic[V]):
-    """Keys in the order of their bytes."""
+    """One page of a key listing. The keys are sorted by their bytes."""
 
     keys: list[ListedKey[V]]
-    cursor: bytes | None  # of the next page; None in the last one
+    cursor: bytes | None  # pass this to `Store.page` to get the next page; None on the last page
 
 
 class Store(Network, Generic[V]):
-    """A client of a store that calls the owner of each key. Threads and forked processes can share it.
+    """A client for the key-value store, which sends each request directly to the primary of the key.
 
-    Keys and values are given as text or bytes. They come back as bytes, or with `text=True` as text.
-    The other arguments are those of `Network`. All calls can raise `Unavailable` and `Refused`.
+    The client can be shared between threads and forked processes. Keys and values can be passed as `str` or
+    `bytes`. They are returned as `bytes`, or as `str` if the client was created with `text=True`. The other
+    arguments are the same as for `Network`.
+
+    Every call can raise `Unavailable` or `Refused`. After a failed write, the exception's attribute
+    `may_have_taken_effect` says whether the write could have been applied anyway.
     """
 
     _service = "diststore.Store"
@@ -122,12 +126,12 @@ class Store(Network, Generic[V]):
     def get(self, key: Key, default: T) -> V | T: ...
 
     def get(self, key: Key, default: object = None) -> object:
-        """The value of a key, or `default`."""
+        """Returns the value of a key, or `default` if the key has no value."""
         value = self._router.read([_key(key)])[0].value
         return default if value is None else self._value_of(key, value)
 
     def read(self, key: Key) -> Entry[V]:
-        """The value of a key with its version, on which a write can depend."""
+        """Returns the value of a key with its version, which a later write can pass as `if_version`."""
         found = self._router.read([_key(key)])[0]
         if found.value is None:
             return Entry(None, 0, None)
@@ -137,16 +141,20 @@ class Store(Network, Generic[V]):
     def put(
         self, key: Key, value: Value, *, ttl: float | timedelta | None = None, if_version: int | None = None
     ) -> int:
-        """Writes a value, and returns its version when all owners have it. It is deleted after `ttl`
-        seconds. With `if_version`, raises `Conflict` unless the key has that version; 0: no value."""
+        """Writes a value, waits until all replicas have it, and returns its version.
+
+        If `ttl` is given, the value expires after that many seconds. If `if_version` is given, the write
+        raises `Conflict` unless the key currently has that version. Use `if_version=0` to require that the
+        key has no value.
+        """
         return int(self._write(Write(_key(key), _value(value), ttl=_millis(ttl)), if_version).version)
 
     def delete(self, key: Key, *, if_version: int | None = None) -> bool:
-        """Deletes a key, and returns whether it had a value. `if_version` is as in `put`."""
+        """Deletes a key, and returns true if it had a value. `if_version` works as it does in `put`."""
         return bool(self._write(Write(_key(key)), if_version).existed)
 
     def get_many(self, keys: Iterable[Key]) -> list[V | None]:
-        """The values of several keys, in their order, by few calls."""
+        """Reads several keys in batches. Returns their values in order, with None for each missing key."""
         keys = several(keys)
         batches = _batches(map(_key, keys), len)
         values = (found.value for batch in batches for found in self._router.read(batch))
@@ -155,36 +163,43 @@ class Store(Network, Generic[V]):
     def put_many(
         self, pairs: Mapping[K, Value] | Iterable[tuple[K, Value]], *, ttl: float | timedelta | None = None
     ) -> None:
-        """Writes several keys by few calls. Each write takes effect by itself, so after an error some may
-        have. Of several values of one key the last one stays."""
+        """Writes several pairs in batches. If a key appears more than once, its last value wins.
+
+        The operation is not atomic. After an error, some of the writes may have taken effect.
+        """
         millis = _millis(ttl)
         items = pairs.items() if isinstance(pairs, Mapping) else pairs
         self._write_many(Write(_key(key), _value(value), ttl=millis) for key, value in items)
 
     def delete_many(self, keys: Iterable[Key]) -> int:
-        """Deletes several keys as `put_many` writes them. Returns how many had a value."""
+        """Deletes several keys and returns how many had a value. Like `put_many`, this is not atomic."""
         return self._write_many(Write(_key(key)) for key in several(keys))
 
     def keys(self, prefix: Key = b"") -> Iterator[V]:
-        """Yields the keys with that prefix, in the order of their bytes. A key that has a value all the
-        while comes exactly once."""
+        """Yields the keys that start with `prefix`, sorted by their bytes.
+
+        A key that has a value for the whole duration of the listing is yielded exactly once.
+        """
         return self._keys(_checked(prefix, "prefix", MAX_KEY))
 
     def items(self, prefix: Key = b"") -> Iterator[tuple[V, V]]:
-        """Yields the `keys` with their values."""
+        """Yields a (key, value) tuple for each key that starts with `prefix`, in the same order as `keys`."""
         batches = _batches(self.keys(prefix), len, ITEMS)
         pairs = (pair for keys in batches for pair in zip(keys, self.get_many(keys)))
         return ((key, value) for key, value in pairs if value is not None)
 
     def count(self, prefix: Key = b"") -> int:
-        """The number of `keys`."""
+        """Returns the number of keys that start with `prefix`."""
         return sum(1 for _ in self.keys(prefix))
 
     def page(self, prefix: Key = b"", cursor: bytes = b"", limit: int = MAX_PAGE) -> Page[V]:
-        """At most `limit` of the `keys`, from the cursor of the page before. Each page takes a walk
-        through all keys of the store: ask for large ones."""
+        """Returns a page of at most `limit` keys that start with `prefix`.
+
+        To continue a listing, pass the `cursor` of the previous page. Every page requires a scan of all keys
+        in the store, so prefer large pages.
+        """
         if limit < 1:
-            raise ValueError(f"a page has at least one key, not {limit}")
+            raise ValueError(f"limit must be at least 1, not {limit}")
         arguments = _checked(prefix, "prefix", MAX_KEY), as_bytes(cursor, "cursor"), min(limit, MAX_PAGE)
         question = partial(at_serving_node, lambda node: node.stub.list_keys(*arguments))
         page = self._peers.ask(question, self._deadline(), PAGE_WAIT)
@@ -194,7 +209,7 @@ class Store(Network, Generic[V]):
         return Page(keys, page.cursor)
 
     def status(self) -> Status:
-        """Asks all nodes whether every key has all its copies."""
+        """Queries all nodes and reports whether every key is fully replicated."""
         return status.ask(self._peers, self.members())
 
     def _keys(self, prefix: bytes) -> Iterator[V]:
@@ -217,9 +232,9 @@ class Store(Network, Generic[V]):
 
     def _write(self, write: Write, if_version: int | None) -> WriteResult:
         if if_version is not None and type(if_version) is not int:
-            raise TypeError(f"if_version is an int, not {type(if_version).__name__}")
+            raise TypeError(f"if_version must be an int, not {type(if_version).__name__}")
         if not 0 <= (if_version or 0) < 2**63:
-            raise ValueError(f"{if_version} is no version")
+            raise ValueError(f"if_version must be between 0 and 2**63 - 1, not {if_version}")
         write.if_version = if_version
         result = self._router.write([write])[0]
         if result.differs:
@@ -229,16 +244,21 @@ class Store(Network, Generic[V]):
     def _write_many(self, writes: Iterable[Write]) -> int:
         existed = 0
         for batch in _batches(writes, lambda write: len(write.key) + len(write.value or b"")):
-            last = {write.key: write for write in batch}  # a repeated attempt could overtake a later write
+            # Send only the last write of each key. A retry of an earlier write could otherwise overwrite it.
+            last = {write.key: write for write in batch}
             existed += sum(result.existed for result in self._router.write(list(last.values())))
         return existed
 
 
 def _checked(given: Key, what: str, most: int) -> bytes:
-    """A node closes the connection of a message that is too large, which looks as if it had failed."""
+    """Converts an argument to bytes, and checks that it has at most `most` bytes.
+
+    The client checks this itself because a node closes the connection when a message is too large, and that
+    would look like a node failure.
+    """
     data = as_bytes(given, what)
     if len(data) > most:
-        raise ValueError(f"a {what} of {len(data)} bytes; at most {most} are accepted")
+        raise ValueError(f"the {what} is {len(data)} bytes long, but the limit is {most} bytes")
     return data
 
 
@@ -255,14 +275,16 @@ def _millis(ttl: float | timedelta | None) -> int | None:
         return None
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
     if not hasattr(seconds, "__float__"):
-        raise TypeError(f"ttl is a number of seconds or a timedelta, not {type(ttl).__name__}: {ttl!r}")
+        raise TypeError(f"ttl must be a number of seconds or a timedelta, not {type(ttl).__name__}: {ttl!r}")
     if not 0 < seconds < MAX_TTL:
-        raise ValueError(f"ttl is a time above 0, or None for a value that stays, not {ttl}")
+        raise ValueError(
+            f"ttl must be above 0 and below {MAX_TTL:g} seconds, or None for no expiry, not {ttl}"
+        )
     return math.ceil(seconds * 1000)
 
 
 def _batches(items: Iterable[T], size: Callable[[T], int], most: int = MAX_BATCH_KEYS) -> Iterator[list[T]]:
-    """The items in lists that fit into one message each."""
+    """Groups the items into lists that each fit into one message."""
     batch: list[T] = []
     total = 0
     for item in items:

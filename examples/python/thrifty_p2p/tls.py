@@ -1,4 +1,4 @@
-"""`Tls`: the identity of a client."""
+"""The TLS certificate, private key and certificate authority that a client uses."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ VARIABLES = ("THRIFTY_TLS_CERT", "THRIFTY_TLS_KEY", "THRIFTY_TLS_CA")
 
 
 class Tls(NamedTuple):
-    """The three PEM files that the programs take as --tls-cert, --tls-key and --tls-ca."""
+    """The paths of the three PEM files that the commands take as --tls-cert, --tls-key and --tls-ca."""
 
     cert: str | os.PathLike[str]
     key: str | os.PathLike[str]
@@ -20,18 +20,21 @@ class Tls(NamedTuple):
     def of_environment() -> Tls | None:
         missing = [name for name in VARIABLES if not os.environ.get(name)]
         if 0 < len(missing) < len(VARIABLES):
-            raise ValueError(f"TLS needs {' and '.join(missing)} too")
+            raise ValueError(f"the TLS settings are incomplete: also set {' and '.join(missing)}")
         return None if missing else Tls(*(os.environ[name] for name in VARIABLES))
 
     def context(self) -> ssl.SSLContext:
-        """Trusts every certificate of the CA, whatever it names, and no other one: as the nodes do."""
+        """Returns an SSL context that trusts exactly the certificates that the CA has signed.
+
+        Like the nodes, the context does not check the host name in a certificate.
+        """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False
         try:
             context.load_verify_locations(self.ca)
         except OSError as e:
-            raise ValueError(f"cannot use {self.ca} as the certificate of the CA: {e}") from None
+            raise ValueError(f"cannot use {self.ca} as the CA certificate: {e}") from None
         try:
             context.load_cert_chain(self.cert, self.key)
         except OSError as e:
