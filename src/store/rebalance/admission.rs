@@ -1,13 +1,14 @@
-//! How a node gets its list of placements, and when it may serve by it.
+//! Admission: how a node gets its placement list, and when it may start to serve.
 //!
-//! A node that joins is not *admitted* at first. It adopts the list of an admitted node. It is admitted
-//! when every member has confirmed that it knows the node and has that list. From then on no write can
-//! miss it.
+//! A joining node first adopts the placement list of an admitted node. It becomes *admitted* itself once
+//! every member has confirmed that it knows the new node and shares that list. From then on, every primary
+//! includes the new node when it replicates a write.
 //!
-//! Sometimes no member is admitted: after a restart from disks, or when the last admitted one has died.
-//! Then there is no list to adopt, and one member starts a new one. So that only one does, it is the
-//! first in sorted order of those that have no list. Any member may hold any key then, so each copies
-//! from all others before it answers.
+//! Sometimes no member is admitted, for example after the whole cluster has restarted from disk or after
+//! the last admitted node has crashed. There is then no list to adopt, so one member must start a new list.
+//! To ensure that only one member does, the task falls to the first member in sorted order that has no
+//! list. Any member may hold any key in this situation, so each member copies from all the other members
+//! before it answers reads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,58 +19,72 @@ use super::status::PlacementHistory;
 use crate::store::placement::NodeId;
 
 impl Rebalance {
-    /// Starts a list with the current placement.
+    /// Starts a new placement list that contains only the current placement, and admits this node.
     pub(super) fn start_list(&mut self, replicas: usize) {
         let current = self.current().clone();
         self.agree_on(replicas, false);
         let routing = &mut self.routing;
         routing.is_admitted = true;
-        routing.read = Some(current.clone());
-        routing.holds_read = false;
+        routing.read_placement = Some(current.clone());
+        // Keys that the placement assigns to this node may still be on other members.
+        routing.holds_read_placement = false;
         routing.replace_list(vec![current]);
-        self.restart();
+        self.restart_phases();
     }
 
-    /// This node was declared down, and the others went on without it: it joins again.
+    /// Rejoins the cluster as the new process `me`, after the other members have declared this node down.
     pub(super) fn rejoin_as(&mut self, me: NodeId) {
-        self.is_taken_for_gone = false;
-        // Without a list it has nothing to offer yet: its disk counts only when it gets one.
-        self.offers_all |= self.read.is_some();
+        self.is_considered_gone = false;
+        // This node may hold writes that the other members never received, so it offers all its keys. A
+        // node that never had a list has nothing to offer yet, because it only reloads its data directory
+        // once it gets a list.
+        self.offers_all |= self.read_placement.is_some();
         self.confirmed_by.clear();
         let current = self.current().clone();
         let routing = &mut self.routing;
+        // A new sequence stops this node from committing the writes that it started as the old process.
         routing.sequence = Arc::new(WriteSequence::new(me.clone()));
         routing.me = me;
         routing.is_admitted = false;
         routing.reconfirmed_by = None;
-        routing.read = None;
+        routing.read_placement = None;
         routing.replace_list(vec![current]);
-        self.restart();
+        self.restart_phases();
     }
 
+    /// Replaces this node's placement list with the list of an admitted peer.
     pub(super) fn adopt_history(&mut self, history: PlacementHistory) {
         let current = self.current().clone();
         self.agree_on(history.replicas, history.stops_on_split);
         let routing = &mut self.routing;
         routing.replace_list(history.placements);
-        routing.read = routing.placement(history.read_placement_id).cloned();
-        routing.holds_read = false;
+        routing.read_placement = routing.placement(history.read_placement_id).cloned();
+        routing.holds_read_placement = false;
         self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored, Some(history.heard_at));
+        // The confirmations so far were for a different list, so they must not admit this node.
         self.confirmed_by.clear();
         self.install(current);
     }
 
-    /// Starts a list if no peer is admitted, with the number of copies that any of them requires. A node
-    /// that has adopted a list must not: it may have confirmed a member that is admitted with that list.
+    /// Starts a new placement list if no member is admitted and it is this node's turn to start one. The
+    /// cluster uses the settings that any of its members requires.
+    ///
+    /// A node that has already adopted a list never starts a new list. It may have confirmed another
+    /// member, which would then be admitted with the adopted list.
     pub(super) fn bootstrap_if_no_member_did(&mut self) {
-        let has_met = self.had_peers || self.recovered().is_some();
-        let may_start = self.has_joined && has_met && self.is_first_without_list();
+        // A node that has never had a peer and has no saved state must not start a cluster here. Its
+        // caller decides that by calling `bootstrap`.
+        let knows_a_cluster = self.had_peers || self.recovered().is_some();
+        let may_start = self.has_joined && knows_a_cluster && self.is_first_without_list();
         if self.is_admitted || !may_start {
             return;
         }
-        let has_enough = || self.missing().is_empty() && !self.has_only_joiners();
-        if self.none_is_admitted() && self.may_start_list() && has_enough() {
+        if !self.none_is_admitted() || !self.may_start_list() {
+            return;
+        }
+        // Starting without enough of the data directories would lose acknowledged writes.
+        if self.missing().is_empty() && !self.has_only_joiners() {
             let mut statuses = self.statuses.values();
             let required = statuses.clone().find_map(|status| status.replicas);
             let stops = statuses.find_map(|status| status.stops_on_split);
@@ -80,24 +95,29 @@ impl Rebalance {
         }
     }
 
-    /// A process never loses its list, so no two members can both find this.
+    /// Returns true if this node is the first member in sorted order that has no placement list. A process
+    /// never loses its list, so this cannot be true for two members.
     fn is_first_without_list(&self) -> bool {
-        let has_list = |node: &NodeId| match self.statuses.get(node) {
-            _ if *node == self.me => self.read.is_some(),
-            status => status.is_some_and(|status| status.read_placement_id.is_some()),
+        let has_list = |node: &NodeId| {
+            if *node == self.me {
+                return self.read_placement.is_some();
+            }
+            let status = self.statuses.get(node);
+            status.is_some_and(|status| status.read_placement_id.is_some())
         };
         self.current().members().find(|node| !has_list(node)) == Some(&self.me)
     }
 
+    /// Admits this node once it has a placement list and every other member has confirmed it.
     pub(super) fn admit_if_confirmed(&mut self) {
         let is_confirmed = |node: &NodeId| *node == self.me || self.confirmed_by.contains(node);
-        let is_admitted = self.read.is_some()
+        let is_admitted = self.read_placement.is_some()
             && self.current().contains(&self.me)
             && self.current().members().all(is_confirmed);
         self.routing.is_admitted |= is_admitted;
     }
 
-    /// Serves again when all members have confirmed that they did not go on without this node.
+    /// Resumes serving after an isolation, once every member has confirmed that it still counts on this node.
     pub(super) fn serve_if_reconfirmed(&mut self) {
         let is_confirmed = self.reconfirmed_by.as_ref().is_some_and(|confirmed| {
             let mut others = self.current().members().filter(|node| **node != self.me);
@@ -108,14 +128,15 @@ impl Rebalance {
         }
     }
 
-    /// This node has been isolated, so that the others may have declared it down: it stops
-    /// serving until every member has confirmed that it did not. `isolations` counts how
-    /// often that happened.
+    /// Records that this node has been isolated from its peers, which may therefore have declared it down.
+    /// The node stops serving until every member has confirmed that it still counts on the node.
+    /// `isolations` is the total number of times that the node has been isolated.
     pub fn on_isolation(&mut self, isolations: u64) {
         let has_peers = self.current().members().any(|node| *node != self.me);
-        // A confirmation from before this isolation proves nothing after it.
-        let is_fresh = self.reconfirmed_by.as_ref().is_some_and(BTreeSet::is_empty);
-        if self.isolations != isolations || (has_peers && !is_fresh) {
+        // A confirmation from before this isolation proves nothing, because the member may have declared
+        // this node down afterwards. The node must collect all confirmations again.
+        let awaits_all = self.reconfirmed_by.as_ref().is_some_and(BTreeSet::is_empty);
+        if self.isolations != isolations || (has_peers && !awaits_all) {
             self.routing.isolations = isolations;
             self.routing.reconfirmed_by = has_peers.then(BTreeSet::new);
             self.changes += 1;

@@ -1,9 +1,12 @@
-//! What differs where the members are chosen by [`consensus`](crate::store::consensus).
+//! Additional rules for clusters whose members are chosen by [`consensus`](crate::store::consensus).
 //!
-//! The five steps are the same. But a node judges nobody itself: a process is gone when the members have
-//! dropped it, and not before. And what only dropped members hold is not given up. While they may return,
-//! no node is synced, so reads keep to the placement in which those keys have no owner left, and are
-//! refused. All other keys are served, and copied.
+//! The five phases are the same as with gossip, but two things differ. First, a node never decides on its
+//! own that a process is gone. A process is gone only after the members have agreed to remove it.
+//!
+//! Second, the cluster does not give up keys whose replicas have all been removed. As long as those
+//! *absent* members may return, no node becomes synced. Reads therefore keep using the old placement, in
+//! which the affected keys have no replica left, so requests for them are refused. All other keys are served
+//! and copied as usual.
 
 use std::iter;
 
@@ -12,7 +15,8 @@ use crate::location::Location;
 use crate::store::placement::Key;
 
 impl Rebalance {
-    /// The absent members without which this node does not go on, because they may have the only copies.
+    /// Returns the absent members that this node is waiting for, because they may hold the only replicas
+    /// of some keys.
     pub fn awaited(&self) -> Vec<Location> {
         let Authority::Consensus {
             is_member: true,
@@ -21,36 +25,51 @@ impl Rebalance {
         else {
             return Vec::new();
         };
-        let (Some(read), Some(replicas)) = (&self.read, self.replicas) else {
-            let is_stuck = self.none_is_admitted() && !self.may_start_list();
-            return absent.iter().filter(|_| is_stuck).cloned().collect();
+        let (Some(read), Some(replicas)) = (&self.read_placement, self.replicas) else {
+            // This node has no placement list. If it can neither adopt a list nor start one, it is
+            // waiting for all absent members.
+            if self.none_is_admitted() && !self.may_start_list() {
+                return absent.iter().cloned().collect();
+            }
+            return Vec::new();
         };
         let gone = || read.members().filter(|node| self.is_gone(node));
-        let awaited = gone()
-            .map(|node| &node.location)
-            .filter(|at| absent.contains(at));
-        let has_no_owner = |point| {
+        let has_no_replica = |point| {
             read.owners(Key { bytes: b"", point }, replicas)
                 .all(|node| self.is_gone(node))
         };
-        // In the first placement of a list, any member may have any key.
-        let is_first = read.contains(&self.me) && !self.holds_read;
-        let may_lack = gone().count() >= replicas.min(read.members().len())
+        // In the first placement of a new list, keys are not yet where the placement assigns them. Any
+        // absent member may therefore hold the only replica of a key.
+        let is_first_placement = read.contains(&self.me) && !self.holds_read_placement;
+        // All keys on an arc of the ring have the same replicas, so checking one point per arc is enough.
+        // Counting the gone members first avoids that scan in the common case.
+        let may_lack_keys = gone().count() >= replicas.min(read.members().len())
             && iter::once(0)
                 .chain(read.arc_starts(0..=u32::MAX))
-                .any(has_no_owner);
-        awaited.filter(|_| is_first || may_lack).cloned().collect()
+                .any(has_no_replica);
+        if !is_first_placement && !may_lack_keys {
+            return Vec::new();
+        }
+        gone()
+            .map(|node| &node.location)
+            .filter(|location| absent.contains(location))
+            .cloned()
+            .collect()
     }
 
-    /// May the members start a new list with what they hold? Where splits stop a store, not if others may
-    /// have what was acknowledged and they do not.
+    /// Returns true if the members that are present may start a new placement list from the keys that they
+    /// hold. With `--on-split stop`, they must not do so while an unreachable member may hold acknowledged
+    /// writes that they lack.
     pub(super) fn may_start_list(&self) -> bool {
         let is_restore = self.newest_saved().is_some();
         match &self.authority {
             Authority::Gossip { has_out_of_reach } => {
+                // A restore may proceed, because it has its own rule for how many members must be present.
                 !(self.stops_on_split() && *has_out_of_reach) || is_restore
             }
             Authority::Consensus { is_member, absent } => {
+                // The members that are present may all be new nodes without data. They are only sure to have
+                // every key if they restore from disk and fewer members are absent than a key has replicas.
                 let has_copies = is_restore && Some(absent.len()) < self.replicas;
                 *is_member && (absent.is_empty() || has_copies)
             }

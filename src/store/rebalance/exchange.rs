@@ -1,20 +1,19 @@
-//! What a node tells another one of its rebalance, and what follows from the other one's status.
+//! The status exchange: what a node reports about its rebalance, and how it reacts to a peer's status.
 //!
-//! A status can arrive late: it may wait in the buffers of a process that hangs, while the
-//! others declare it down and it rejoins as another [`NodeId`]. So each status names the
-//! receiver's generation that its sender knows, and of two statuses the later one counts.
-
-use std::sync::Arc;
+//! A status can arrive very late. For example, it may sit in the socket buffer of a hung process while the
+//! other members declare that process down and it rejoins with a new [`NodeId`]. Two fields protect against
+//! stale statuses. Each status names the generation of the receiver that it is meant for, and it carries a
+//! sequence number, so that an older status never replaces a newer status.
 
 use super::state::Rebalance;
 use super::status::{PlacementHistory, RebalanceStatus};
-use crate::store::placement::{NodeId, Placement};
+use crate::store::placement::NodeId;
 
-/// The most placements of a history that are accepted. The list of a rebalance is far shorter.
+/// The maximum number of placements accepted in a peer's status. Real placement lists are far shorter.
 const MAX_PLACEMENTS: usize = 1_000;
 
 impl Rebalance {
-    /// The status to send to `receiver`.
+    /// Returns the status to send to `receiver`.
     pub fn status_for(&self, receiver: &NodeId) -> RebalanceStatus {
         let is_leaving = self.members.leaving.contains(receiver);
         let is_receiver_gone = self.gone.contains(receiver);
@@ -24,7 +23,7 @@ impl Rebalance {
             placement_id: self.current().id(),
             phase: self.phase,
             admitted: self.is_admitted,
-            read_placement_id: self.read.as_ref().map(|read| read.id()),
+            read_placement_id: self.read_placement.as_ref().map(|read| read.id()),
             placement_ids: self.placements.iter().map(|known| known.id()).collect(),
             seen_generation: is_known.then_some(receiver.generation),
             is_receiver_gone,
@@ -37,9 +36,12 @@ impl Rebalance {
         }
     }
 
-    /// The list of placements, for a node that is not admitted. None while this one is not.
+    /// Returns the placement list for a joining node to adopt, or None if this node is not admitted itself.
     pub fn history(&self) -> Option<PlacementHistory> {
-        let read = self.read.as_ref().filter(|_| self.is_admitted)?;
+        if !self.is_admitted {
+            return None;
+        }
+        let read = self.read_placement.as_ref()?;
         Some(PlacementHistory {
             placements: self.placements.to_vec(),
             read_placement_id: read.id(),
@@ -51,14 +53,16 @@ impl Rebalance {
         })
     }
 
-    /// Does this node need the list of an admitted one?
+    /// Returns true if this node needs the placement list of an admitted node.
     pub fn wants_history(&self) -> bool {
         !self.is_admitted
     }
 
-    /// The peers whose status this node waits for: those that have not reached its phase of
-    /// its placement, or have not confirmed what it needs. Also those that leave: nothing else shows
-    /// that they still run while their pages are slow.
+    /// Returns the peers that this node should poll for their status.
+    ///
+    /// These are the peers that have not reached this node's phase in the current placement, and the peers
+    /// whose confirmation it still needs. Leaving peers are always included, because polling is the only
+    /// way to tell that they are still running while their pages are slow to arrive.
     pub fn lagging_peers(&self) -> Vec<NodeId> {
         let mut peers = self.peers();
         let reconfirmed_by = self.reconfirmed_by.as_ref();
@@ -71,10 +75,11 @@ impl Rebalance {
         peers
     }
 
-    /// Takes over a member's status, with its list if this node asked for it.
+    /// Processes a peer's status. `history` is the peer's placement list, if this node asked for it.
     ///
-    /// `asked_at` is [`isolations`](super::Routing::isolations) when the status was asked for. None
-    /// for a status that came unasked, which may be older than the last isolation.
+    /// If the status is a reply, `asked_at` is the value that [`isolations`](super::Routing::isolations)
+    /// had when this node sent the request. It is None for an unsolicited status, which may have been sent
+    /// before this node's last isolation.
     pub fn on_status(
         &mut self,
         asked_at: Option<u64>,
@@ -84,26 +89,32 @@ impl Rebalance {
         let sender = &status.sender;
         let is_peer = self.members.live.contains(sender) || self.members.leaving.contains(sender);
         if !is_peer || status.placement_ids.len() > MAX_PLACEMENTS {
-            // A peer that is not known yet sends its status again.
+            // Ignoring the status of an unknown peer is safe, because the peer will send it again.
             return;
         }
+        // Statuses can arrive out of order, and a placement can recur. An old status could then claim a
+        // phase that the peer has not reached in the current rebalance.
         let known = self.statuses.get(sender);
         if known.is_some_and(|known| known.sequence > status.sequence) {
             return;
         }
+        // Only the reply to a request sent after the last isolation proves that the peer still counts on
+        // this node.
         if asked_at == Some(self.isolations)
-            && self.is_seen_by(&status)
+            && self.is_counted_on_by(&status)
             && let Some(confirmed) = &mut self.routing.reconfirmed_by
         {
             confirmed.insert(status.sender.clone());
         }
-        self.is_taken_for_gone |= asked_at.is_some() && status.is_receiver_gone;
+        self.is_considered_gone |= asked_at.is_some() && status.is_receiver_gone;
         if let Some(history) = history
             && self.should_adopt_list_of(&status)
         {
             self.adopt_history(history);
         }
-        if self.is_seen_by(&status) && self.shares_list_with(&status) {
+        // A confirmation needs both conditions. The peer's writes must reach this process, and each node's
+        // writes must reach the placement that the other node reads by.
+        if self.is_counted_on_by(&status) && self.shares_list_with(&status) {
             self.confirmed_by.insert(status.sender.clone());
         }
         self.statuses.insert(status.sender.clone(), status);
@@ -111,37 +122,50 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Has a member gone on without this leaving node, or does none count on it? Then the others may
-    /// have switched without what it holds.
+    /// Returns true if a member has continued without this leaving node, or if no member counts on it. The
+    /// other members may then have switched without copying its keys.
     pub(crate) fn was_left_out(&self) -> bool {
-        self.is_taken_for_gone || !self.statuses.values().any(|status| self.is_seen_by(status))
+        self.is_considered_gone
+            || !self
+                .statuses
+                .values()
+                .any(|status| self.is_counted_on_by(status))
     }
 
-    fn is_seen_by(&self, status: &RebalanceStatus) -> bool {
+    /// Returns true if the sender of `status` counts on this process, and not on an earlier process at the
+    /// same address.
+    fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
         status.seen_generation == Some(self.me.generation)
     }
 
-    /// Should this node adopt the list of the status' sender? Yes in place of an older list of
-    /// the same network. Of two networks that meet it keeps to one, as long as any admitted
-    /// node does: it would start over with each status otherwise.
+    /// Returns true if this node should adopt the placement list of the sender of `status`.
     fn should_adopt_list_of(&self, status: &RebalanceStatus) -> bool {
-        // A leaving node is in no placement. It needs a list only to hand its keys over.
-        let is_lasting = self.is_seen_by(status) || !self.current().contains(&self.me);
-        if self.is_admitted || !status.admitted || !is_lasting || self.shares_list_with(status) {
+        // A sender that does not count on this node will not wait for it, and may forget the list at any
+        // time. A leaving node is exempt, because it is in no placement and only needs a list for its
+        // handoff.
+        let is_usable = self.is_counted_on_by(status) || !self.current().contains(&self.me);
+        if self.is_admitted || !status.admitted || !is_usable || self.shares_list_with(status) {
             return false;
         }
-        let is_older = |read: &Arc<Placement>| status.placement_ids.contains(&read.id());
+        // If the sender's list contains this node's read placement, it is a newer list of the same cluster.
+        if let Some(read) = &self.read_placement
+            && status.placement_ids.contains(&read.id())
+        {
+            return true;
+        }
+        // When two clusters merge, their lists are unrelated. This node keeps its list as long as another
+        // admitted node shares it. Otherwise it would change lists and restart its copy with every status.
         let mut others = self
             .statuses
             .iter()
             .filter(|(node, _)| **node != status.sender);
-        self.read.as_ref().is_some_and(is_older)
-            || !others.any(|(_, known)| known.admitted && self.shares_list_with(known))
+        !others.any(|(_, known)| known.admitted && self.shares_list_with(known))
     }
 
-    /// Does each list have the placement that the other node reads by?
+    /// Returns true if this node and the sender of `status` each have the other's read placement on their
+    /// list.
     fn shares_list_with(&self, status: &RebalanceStatus) -> bool {
-        let Some(read) = &self.read else {
+        let Some(read) = &self.read_placement else {
             return false;
         };
         let theirs = status.read_placement_id;

@@ -1,38 +1,73 @@
-//! `Rebalance`: how a network of stores gets from one placement to the next without losing a
-//! write or missing a key on the way.
+//! The rebalancing protocol, which moves keys when nodes join, leave or fail. The cluster keeps serving
+//! while keys move, and the protocol ensures that no write is lost and no read misses a key.
 //!
-//! Each node keeps a short list of placements, from the last settled one to the current one,
-//! and a *read placement* among them. A write goes to the key's owners in every placement of
-//! the list; a read goes to the owners in the read placement. A node takes these steps from
-//! the old placement to the new one, and reports each to the others:
+//! # Terms
 //!
-//! 1. **Installed**: the placement is on the list. Writes that start now go to its owners too.
-//! 2. **Drained**: every write that started before has ended. From now on the node's table
-//!    can be copied: what it lacks, the copying node receives as an owner.
-//! 3. **Synced**: the node has copied all keys that it owns now and did not own before, each
-//!    from its first owner in the read placement.
-//! 4. **Switched**: all members are synced; reads use the current placement. Writes still go
-//!    to the owners in all placements, because other members may read by an old one.
-//! 5. **Settled**: all members have switched, leaving ones included unless they are gone.
-//!    Older placements are forgotten, and keys that the node does not own are dropped.
+//! | term | meaning |
+//! |---|---|
+//! | process | One run of a node, identified by a `NodeId`. A node that restarts is a new process. |
+//! | placement | A set of member processes. It determines the replicas (the "owners") of every key. |
+//! | current placement | The placement of the members that this node knows at present. |
+//! | placement list | All placements from the last settled placement to the current placement. |
+//! | read placement | The placement on the list that this node uses to route reads. |
+//! | peer | Another process that takes part: a live member, or a leaving member that still replies. |
+//! | gone | A process is gone if it is neither this node nor a peer. Nodes do not wait for it. |
+//! | admitted | A node is admitted once every member knows it and shares its placement list. |
+//! | source, puller | The node that sends keys during a rebalance, and the node that requests them. |
 //!
-//! Every step is necessary. Without writes to all placements, a read finds a stale value.
-//! Without the drain, a write in progress misses the copy. A read at a new owner before the
-//! switch finds nothing. Settling before all have switched drops what another member still
-//! reads. If a source of copies goes down, all is copied again, because another node may now
-//! be the first owner.
+//! A write goes to the key's replicas in every placement on the list. A read goes to the key's first
+//! replica in the read placement, skipping replicas that are gone.
 //!
-//! `state_machine` takes these steps, also after the `exchange` of a status and the `transfer` of a page.
-//! It asks the rules for the `admission` of a new node, for members that are `agreed` upon, and for a
-//! `restore` from disks. All of them work on one `state`.
+//! # Phases
 //!
-//! Assumption: a member that was declared down is down, or returns as another `NodeId`. A
-//! network split breaks it: both sides go on. When they meet, the nodes that were declared
-//! down rejoin and offer all they hold; the larger version of each key wins. With `--on-split stop`
-//! the members are agreed upon, and the assumption holds (`agreed`).
+//! Whenever the members change, each node appends the new placement to its list and goes through five
+//! phases. It reports every phase to its peers. A further change restarts the phases from the beginning.
 //!
-//! This module knows no sockets, clocks or threads. Its caller holds a lock on it. Requests
-//! use the [`Routing`] snapshot that it publishes, without the lock.
+//! 1. **Installed**: the new placement is on the list, so new writes also go to its replicas.
+//! 2. **Drained**: all writes that this node started before it installed the placement have ended. Other
+//!    nodes may now copy keys from its table. They receive any later write through normal replication.
+//! 3. **Synced**: the node has copied all keys of which it has become a replica. It copies each key from
+//!    the key's first remaining replica in the read placement.
+//! 4. **Switched**: all members are synced, so this node makes the current placement its read placement.
+//!    Writes still go to the replicas in all placements, because other nodes may not have switched yet.
+//! 5. **Settled**: all peers have switched, including the peers that are leaving. The node forgets the
+//!    older placements and drops the keys of which it is not a replica.
+//!
+//! # Why it is safe
+//!
+//! The protocol maintains one invariant: a replica that answers a read has every committed write of the
+//! key. Each of the following rules is needed for that invariant.
+//!
+//! | rule | what would go wrong without it |
+//! |---|---|
+//! | Write to the replicas in all placements. | A node that has not switched would read a stale value. |
+//! | Copy only from a drained source. | A write in progress could miss the new replica altogether. |
+//! | Switch only when all members are synced. | A read could reach a replica that lacks the key. |
+//! | Settle only when all peers have switched. | A node would drop keys that a peer still reads from it. |
+//! | Restart the copy when a source is gone. | No node would send the keys that the source had left. |
+//!
+//! The argument assumes that a member that was declared down has really stopped, or returns as a new
+//! process. A network partition breaks this assumption, because both sides keep running. When the
+//! partition heals, the nodes that were declared down rejoin and offer every key that they hold, and the
+//! highest version of each key wins. With `--on-split stop`, the members are chosen by consensus and the
+//! assumption always holds.
+//!
+//! # Files
+//!
+//! | file | job |
+//! |---|---|
+//! | `state`, `state_machine` | The state of one node, and its transitions through the five phases. |
+//! | `status`, `exchange` | The status that nodes report to each other, and how a node reacts to it. |
+//! | `transfer` | Which keys a puller requests, and which keys a source sends. |
+//! | `admission` | How a new node gets a placement list, and when it may start to serve. |
+//! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
+//! | `saved`, `restore` | What a node saves on disk, and how a cluster restarts from its disks. |
+//! | `routing` | The snapshot of the state that is used to route requests. |
+//! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
+//!
+//! This module only makes decisions. It does no I/O, reads no clock and starts no threads; `store::moving`
+//! makes the calls. The caller keeps the [`Rebalance`] behind a lock. Requests avoid that lock by using an
+//! immutable [`Routing`] snapshot.
 
 mod admission;
 mod agreed;

@@ -1,7 +1,7 @@
-//! `Routing`: an immutable snapshot of the rebalance, from which requests are routed.
+//! `Routing`: an immutable snapshot of the rebalancing state, which is used to route requests.
 //!
-//! It answers where a key is read and which owners a write must reach. Requests load the
-//! current snapshot without a lock; every change of the rebalance publishes another one.
+//! The snapshot determines which node answers a read and which replicas a write must reach. Requests load
+//! the latest snapshot without taking a lock. Every change to the rebalancing state publishes a new snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,63 +14,65 @@ use super::ticket::{WriteCounter, WriteTicket};
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
 
-/// Where a key is read.
+/// The node that answers a read of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadRoute {
-    /// From this node's table.
+    /// This node answers from its own table.
     Local,
-    /// From this owner, as an owner in that placement.
+    /// The read goes to another node. The fields are the id of the read placement and the replica to ask.
     Remote(u64, NodeId),
-    /// Nowhere yet: this node does not serve clients, or no owner is left.
+    /// No node can answer at present, because this node is not serving or all replicas of the key are gone.
     Unavailable,
 }
 
-/// The state of the rebalance that requests need. Immutable, except for the counters that it
-/// shares with later snapshots.
+/// The part of the rebalancing state that requests need. A snapshot is immutable, except for the counters
+/// that it shares with later snapshots.
 #[derive(Debug, Clone)]
 pub struct Routing {
     pub(super) me: NodeId,
-    /// Copies of each key. None until the network's number is known.
+    /// The replication factor. None until this node knows the cluster's setting.
     pub(super) replicas: Option<usize>,
-    /// In a split only the side with more than half of the members serves. None until the
-    /// network's choice is known.
+    /// Whether only the majority side keeps serving during a network partition. None until this node
+    /// knows the cluster's setting.
     pub(super) stops_on_split: Option<bool>,
-    /// The members are chosen by consensus.
+    /// Whether the members are chosen by consensus instead of gossip.
     pub(super) is_agreed: bool,
-    /// From the last settled placement to the current one. Never empty.
+    /// The placement list, from the last settled placement to the current placement. It is never empty.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
-    /// The placement that reads use, one of `placements`. None before a list was adopted.
-    pub(super) read: Option<Arc<Placement>>,
-    /// This node holds what it owns in the read placement. False at first where no member
-    /// was admitted: each member must first receive what the others hold.
-    pub(super) holds_read: bool,
-    /// The placements of this list in which it was synced. Others may have switched to one of them though
-    /// this node has not, because the next one came first.
+    /// The entry of `placements` that is used to route reads. None until this node has adopted or started
+    /// a placement list.
+    pub(super) read_placement: Option<Arc<Placement>>,
+    /// Whether this node holds all keys that the read placement assigns to it. This is false just after
+    /// the node has adopted or started a placement list, because it must first copy keys from its peers.
+    pub(super) holds_read_placement: bool,
+    /// The ids of the placements on the list in which this node was synced. Peers may have switched to
+    /// such a placement even if this node has not, because it installed the next placement first.
     pub(super) synced: BTreeSet<u64>,
     pub(super) phase: Phase,
     pub(super) is_admitted: bool,
-    /// None while this node may serve. After an isolation: the members that have confirmed
-    /// since then that they have it in their placement. It serves again when all have.
+    /// None in normal operation. After this node was isolated, the set collects the members that have
+    /// confirmed that they still count on it. The node serves again once all members have confirmed.
     pub(super) reconfirmed_by: Option<BTreeSet<NodeId>>,
-    /// The node's isolations that this state accounts for.
+    /// How many times this node had been isolated when the state was last updated.
     pub(super) isolations: u64,
-    /// The other processes that take part. All others are gone, also those of placements that
-    /// this list does not have any more and that a write in progress started with.
-    pub(super) present: BTreeSet<NodeId>,
-    /// Those of them whose writes all started with the current placement.
-    pub(super) drained: BTreeSet<NodeId>,
-    /// One of the rest may still write as the primary in a placement that is not on this list.
+    /// The other processes that take part. Every process outside this set is gone. That includes members
+    /// of forgotten placements, which a long-running write may still refer to.
+    pub(super) active_peers: BTreeSet<NodeId>,
+    /// The active peers that have reported that they are drained in the current placement.
+    pub(super) drained_peers: BTreeSet<NodeId>,
+    /// Whether an undrained peer may still be writing as a primary of a placement that is not on this
+    /// node's list.
     pub(super) has_unknown_writer: bool,
-    /// Members that are missing to restore the network from its disks.
+    /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
-    /// Writes that start now belong to this epoch. Each placement starts another one.
+    /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
-    /// Numbers the writes that this process coordinates.
+    /// Assigns sequence numbers to the writes that this process coordinates.
     pub(super) sequence: Arc<WriteSequence>,
 }
 
 impl Routing {
-    /// That of a node that knows no other member and is not admitted.
+    /// Creates the routing state of a node that knows no other member and is not admitted.
     pub(super) fn new(me: NodeId, replicas: Option<usize>) -> Routing {
         let alone = Arc::new(Placement::new([me.clone()]));
         Routing {
@@ -80,143 +82,156 @@ impl Routing {
             stops_on_split: None,
             is_agreed: false,
             placements: Arc::new(vec![alone]),
-            read: None,
-            holds_read: false,
+            read_placement: None,
+            holds_read_placement: false,
             synced: BTreeSet::new(),
             phase: Phase::Installed,
             is_admitted: false,
             reconfirmed_by: None,
             isolations: 0,
-            present: BTreeSet::new(),
-            drained: BTreeSet::new(),
+            active_peers: BTreeSet::new(),
+            drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
             missing: Vec::new(),
             write_counter: Arc::default(),
         }
     }
 
-    /// Goes on with another list of placements.
+    /// Replaces the placement list, and forgets in which placements this node was synced.
     pub(super) fn replace_list(&mut self, placements: Vec<Arc<Placement>>) {
         self.placements = Arc::new(placements);
         self.synced.clear();
     }
 
-    /// This process.
+    /// Returns the id of this process.
     pub fn me(&self) -> &NodeId {
         &self.me
     }
 
-    /// From the last settled placement to the current one.
+    /// Returns the placement list, from the last settled placement to the current placement.
     pub fn placements(&self) -> &[Arc<Placement>] {
         &self.placements
     }
 
-    /// The current placement.
+    /// Returns the current placement, which is the last entry of the placement list.
     pub fn current(&self) -> &Arc<Placement> {
         &self.placements[self.placements.len() - 1]
     }
 
-    /// The placement that reads use. None before a list was adopted.
+    /// Returns the placement that is used to route reads, or None if this node has no placement list yet.
     pub fn read_placement(&self) -> Option<&Arc<Placement>> {
-        self.read.as_ref()
+        self.read_placement.as_ref()
     }
 
-    /// Copies kept of each key. None while unknown.
+    /// Returns the replication factor, or None if this node does not know it yet.
     pub fn replicas(&self) -> Option<usize> {
         self.replicas
     }
 
-    /// What the node requires, or its network has chosen, for splits. None while unknown.
+    /// Returns whether a minority must stop serving during a network partition. The setting comes from
+    /// this node's options or from its cluster, and is None while it is unknown.
     pub fn required_stop_on_split(&self) -> Option<bool> {
         self.stops_on_split
     }
 
-    /// In a split, does only the side with more than half of the members serve?
+    /// Returns true if only the majority side keeps serving during a network partition.
     pub fn stops_on_split(&self) -> bool {
         self.stops_on_split == Some(true)
     }
 
-    /// Are the members chosen by consensus?
+    /// Returns true if the members are chosen by consensus.
     pub fn is_agreed(&self) -> bool {
         self.is_agreed
     }
 
-    /// How far this node is with its current placement.
+    /// Returns the phase that this node has reached in its current placement.
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// The node's isolations that this state accounts for.
+    /// Returns how many times this node had been isolated when the snapshot was taken.
     pub fn isolations(&self) -> u64 {
         self.isolations
     }
 
-    /// Does this node serve clients?
+    /// Returns true if this node serves clients.
     pub fn is_serving(&self) -> bool {
-        self.is_admitted && self.read.is_some() && self.reconfirmed_by.is_none()
+        self.is_admitted && self.read_placement.is_some() && self.reconfirmed_by.is_none()
     }
 
-    /// Is the rebalance over, as far as this node knows?
+    /// Returns true if this node is admitted and knows of no rebalance in progress.
     pub fn is_settled(&self) -> bool {
         self.phase == Phase::Settled && self.is_admitted
     }
 
-    /// Is that placement on this node's list? If not, its sender has newer membership.
+    /// Returns true if the placement is on this node's list. An unknown id in a message means that the
+    /// sender knows of a membership change that this node has not seen.
     pub fn knows(&self, placement_id: u64) -> bool {
         self.placement(placement_id).is_some()
     }
 
-    /// The placement of that id on this node's list.
+    /// Looks up a placement on this node's list by its id.
     pub(super) fn placement(&self, id: u64) -> Option<&Arc<Placement>> {
         self.placements.iter().find(|known| known.id() == id)
     }
 
-    /// Does this process take no part any more?
+    /// Returns true if the process is neither this node nor one of its active peers.
     pub fn is_gone(&self, node: &NodeId) -> bool {
-        *node != self.me && !self.present.contains(node)
+        *node != self.me && !self.active_peers.contains(node)
     }
 
-    /// Members that are missing, while the network waits for some of them to be restored from
-    /// its disks.
+    /// Returns the members that are still missing while the cluster waits to be restored from disk. The
+    /// list is empty at all other times.
     pub fn missing(&self) -> &[NodeId] {
         &self.missing
     }
 
-    /// Numbers the writes that this process coordinates.
+    /// Returns the sequence that numbers the writes that this process coordinates.
     pub fn sequence(&self) -> &Arc<WriteSequence> {
         &self.sequence
     }
 
-    /// Does a copy count whose owner has this as its current placement? This node must know it:
-    /// a write must reach the owners in it too. And the owner must know which processes are
-    /// gone, because this node leaves them out: if only this node knew, and died, such a process
-    /// could continue and answer without the write.
+    /// Returns true if a replica's acknowledgement of a write counts, given the id of that replica's
+    /// current placement.
     pub fn counts_copy_at(&self, placement_id: u64) -> bool {
-        let placement = self.placement(placement_id);
-        placement.is_some_and(|placement| {
-            let mut members = placement.members();
-            !members.any(|node| self.is_gone(node))
-        })
+        // The write must also reach the key's replicas in the acknowledging node's placement. This node
+        // cannot tell who they are unless it knows that placement.
+        let Some(placement) = self.placement(placement_id) else {
+            return false;
+        };
+        // This node does not replicate to processes that are gone, so the replica must know that they are
+        // gone too. If only this node knew and then crashed, such a process could resume and answer reads
+        // without the write.
+        !placement.members().any(|node| self.is_gone(node))
     }
 
-    /// Where `key` is read now: at the first owner in the read placement that is not gone. No
-    /// other owner answers, however long that one takes: it could show what is not
-    /// acknowledged, or be read beside the first one.
+    /// Returns the node that answers reads of `key`, which is the key's first replica in the read
+    /// placement that is not gone.
+    ///
+    /// There is no fallback to another replica, however slow the first replica is. Another replica could
+    /// return an unacknowledged write, or give different answers than the first replica at the same time.
     pub fn read_route(&self, key: Key<'_>) -> ReadRoute {
-        let (Some(read), Some(replicas), true) = (&self.read, self.replicas, self.is_serving())
-        else {
+        if !self.is_serving() {
+            return ReadRoute::Unavailable;
+        }
+        // Reads must not use the current placement yet, because its replicas may still be copying the key.
+        let (Some(read), Some(factor)) = (&self.read_placement, self.replicas) else {
             return ReadRoute::Unavailable;
         };
-        match self.first_owner(read, key, replicas) {
-            None => ReadRoute::Unavailable,
-            Some(first) if *first != self.me => ReadRoute::Remote(read.id(), first.clone()),
-            Some(_) if self.may_read_at(read.id()) => ReadRoute::Local,
-            Some(_) => ReadRoute::Unavailable,
+        let Some(first) = self.first_live_replica(read, key, factor) else {
+            return ReadRoute::Unavailable;
+        };
+        if *first != self.me {
+            ReadRoute::Remote(read.id(), first.clone())
+        } else if self.may_read_at(read.id()) {
+            ReadRoute::Local
+        } else {
+            ReadRoute::Unavailable
         }
     }
 
-    /// The first owner of `key` in a placement that is not gone.
-    fn first_owner<'a>(
+    /// Returns the first replica of `key` in `placement`, skipping replicas that are gone.
+    fn first_live_replica<'a>(
         &self,
         placement: &'a Placement,
         key: Key<'_>,
@@ -226,72 +241,116 @@ impl Routing {
         owners.find(|node| !self.is_gone(node))
     }
 
-    /// May this node answer for `key` from its table, as the owner that is asked in that
-    /// placement? All owners before it must be gone as it knows, too.
+    /// Returns true if this node may answer a read of `key` that a peer routed by the given placement.
     pub fn may_answer(&self, placement_id: u64, key: Key<'_>) -> bool {
-        let Some(replicas) = self.replicas.filter(|_| self.may_read_at(placement_id)) else {
+        if !self.may_read_at(placement_id) {
+            return false;
+        }
+        let (Some(placement), Some(replicas)) = (self.placement(placement_id), self.replicas)
+        else {
             return false;
         };
-        let first =
-            |asked: &'_ Arc<Placement>| self.first_owner(asked, key, replicas) == Some(&self.me);
-        self.placement(placement_id).is_some_and(first)
+        // It is not enough that the peer considers the earlier replicas gone. This node must agree, or
+        // two replicas could answer for the same key at the same time.
+        self.first_live_replica(placement, key, replicas) == Some(&self.me)
     }
 
-    /// May this node answer from its table as an owner in that placement?
+    /// Returns true if this node's table is complete and up to date for the keys that the given placement
+    /// assigns to it.
     pub fn may_read_at(&self, placement_id: u64) -> bool {
+        // While this node was isolated, the other members may have committed writes without it.
         if self.reconfirmed_by.is_some() {
             return false;
         }
-        let index = |id: u64| self.placements.iter().position(|known| known.id() == id);
-        let Some(asked) = index(placement_id) else {
+        let index_of = |id: u64| self.placements.iter().position(|known| known.id() == id);
+        let Some(requested_index) = index_of(placement_id) else {
             return false;
         };
-        // At the location of a process that is down, this process holds nothing of it.
-        if !self.placements[asked].contains(&self.me) {
+        // The placement may name an earlier process at this node's address. This process does not have
+        // the keys that the earlier process held.
+        if !self.placements[requested_index].contains(&self.me) {
             return false;
         }
-        let read = self.read.as_ref().and_then(|read| index(read.id()));
-        let was_settled = read.is_some_and(|read| asked <= read) && self.holds_read;
-        was_settled || self.synced.contains(&placement_id)
+        // Placements up to the read placement still receive every write, and their keys are not dropped
+        // until this node settles. They therefore remain readable for peers that have not switched yet.
+        let read_index = self
+            .read_placement
+            .as_ref()
+            .and_then(|read| index_of(read.id()));
+        if self.holds_read_placement
+            && read_index.is_some_and(|read_index| requested_index <= read_index)
+        {
+            return true;
+        }
+        // A peer may switch to any placement in which this node reported that it was synced, even if this
+        // node has installed a newer placement since. Refusing would leave that peer unable to read.
+        self.synced.contains(&placement_id)
     }
 
-    /// Has this node all that was finished of `key`, as an owner in the placement that reads use?
+    /// Returns true if this node is serving and has every committed write of `key`, because it is a
+    /// replica of the key in the read placement.
     pub fn holds(&self, key: Key<'_>) -> bool {
-        let replicas = self.replicas.unwrap_or(0);
-        let mut read = self.read.iter().filter(|_| self.holds_read);
-        self.is_serving() && read.any(|read| read.owns(&self.me, key, replicas))
+        if !self.is_serving() || !self.holds_read_placement {
+            return false;
+        }
+        let Some(read) = &self.read_placement else {
+            return false;
+        };
+        read.owns(&self.me, key, self.replicas.unwrap_or(0))
     }
 
-    /// The primary of `key`, where it is written.
+    /// Returns the primary of `key` in the current placement, which coordinates the key's writes.
     pub fn primary(&self, key: Key<'_>) -> Option<&NodeId> {
         self.current().primary(key)
     }
 
-    /// May a process that was the primary of `key` before this node still write it?
+    /// Returns true if a previous primary of `key` may still have a write of the key in progress.
     pub fn has_other_writer(&self, key: Key<'_>) -> bool {
-        let (_, before) = self.placements.split_last().expect("never empty");
-        let mut primaries = before.iter().filter_map(|known| known.primary(key));
-        let may_write = |node: &NodeId| !self.is_gone(node) && !self.drained.contains(node);
-        primaries.any(|node| *node != self.me && (may_write(node) || self.has_unknown_writer))
+        let (_, older_placements) = self
+            .placements
+            .split_last()
+            .expect("the placement list is never empty");
+        for placement in older_placements {
+            let Some(primary) = placement.primary(key) else {
+                continue;
+            };
+            if *primary == self.me {
+                continue;
+            }
+            let may_write = !self.is_gone(primary) && !self.drained_peers.contains(primary);
+            // Even if the previous primary has drained, the key may have passed to another primary in a
+            // placement that this node never saw. That primary's writes must end first as well.
+            if may_write || self.has_unknown_writer {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Starts a write of `key` at this node. None unless this node serves and is the key's
-    /// primary. The caller must check afterwards that this snapshot is still the current one.
+    /// Starts a write of `key` and returns its ticket. Returns None unless this node is serving and is the
+    /// key's primary.
+    ///
+    /// The caller must check afterwards that this snapshot is still the latest. Otherwise the node may
+    /// have reported that it is drained before the write was counted.
     pub fn begin_write(&self, key: Key<'_>) -> Option<WriteTicket> {
         if !self.is_serving() || !self.current().is_primary(&self.me, key) {
             return None;
         }
-        Some(self.begin())
+        Some(self.issue_ticket())
     }
 
-    /// Starts to bring to all owners what another process wrote. As for
-    /// [`begin_write`](Routing::begin_write), the caller must check this snapshot afterwards.
+    /// Starts a replay, in which this node replicates another process's pending write to all replicas. As
+    /// with [`begin_write`](Routing::begin_write), the caller must check afterwards that this snapshot is
+    /// still the latest.
     pub fn begin_replay(&self) -> WriteTicket {
-        self.begin()
+        self.issue_ticket()
     }
 
-    fn begin(&self) -> WriteTicket {
+    /// Counts a new write in progress and returns the ticket that represents it.
+    fn issue_ticket(&self) -> WriteTicket {
         self.write_counter.0.fetch_add(1, SeqCst);
+        // The increment must be visible before the caller checks the snapshot again. This fence pairs
+        // with the fence in `WriteCounter::has_writes`.
         fence(SeqCst);
         WriteTicket {
             write_counter: self.write_counter.clone(),
@@ -301,69 +360,82 @@ impl Routing {
         }
     }
 
-    /// The nodes that a write of `key` must still reach: its owners in every placement known
-    /// now or when it started, except those that are gone. With none left it is applied here.
+    /// Returns the replicas that a write of `key` has not reached yet, excluding replicas that are gone.
+    /// When the list is empty, the write can be applied at this node.
     pub fn targets(&self, write: &WriteTicket, key: Key<'_>) -> Vec<NodeId> {
         let Some(replicas) = self.replicas else {
             return Vec::new();
         };
-        let dropped = write.placements.iter().filter(|old| !self.knows(old.id()));
-        let placements = self.placements.iter().chain(dropped);
+        // The write goes to the replicas in every placement that is on the list or was on it when the
+        // write started. Skipping an older placement would give stale values to nodes that still read by it.
+        let forgotten = write.placements.iter().filter(|old| !self.knows(old.id()));
+        let placements = self.placements.iter().chain(forgotten);
         let mut targets: Vec<NodeId> = Vec::new();
         for owner in placements.flat_map(|known| known.owners(key, replicas)) {
-            let has_it = owner == write.sequence.coordinator() || write.acked_by.contains(owner);
-            if !has_it && !targets.contains(owner) && !self.is_gone(owner) {
+            let has_write = owner == write.sequence.coordinator() || write.acked_by.contains(owner);
+            if !has_write && !targets.contains(owner) && !self.is_gone(owner) {
                 targets.push(owner.clone());
             }
         }
         targets
     }
 
-    /// Does that process take part, and own `key` in any placement of the list?
+    /// Returns true if the process is not gone and is a replica of `key` in any placement on the list.
     pub fn is_owner(&self, node: &NodeId, key: Key<'_>) -> bool {
         let replicas = self.replicas.unwrap_or(0);
         let mut placements = self.placements.iter();
         !self.is_gone(node) && placements.any(|placement| placement.owns(node, key, replicas))
     }
 
-    /// Is it this node that counts the loss of a value that was written for the key of that point
-    /// (see [`losses`](crate::store::partitions::losses))?
+    /// Returns true if this node is responsible for counting a value that was lost in a network partition
+    /// (see [`losses`](crate::store::partitions::losses)). `point` is the ring position of the value's
+    /// key, and `writer` identifies the process that wrote the value.
     pub fn counts_loss(&self, point: u32, writer: u16) -> bool {
         let key = Key { point, bytes: &[] };
-        let owners = self.current().owners(key, self.replicas.unwrap_or(0));
-        let owners: Vec<&NodeId> = owners.collect();
-        let has_written = |owner: &&&NodeId| writer_of(owner.writer_id().into()) == writer;
-        let counting = owners.iter().find(has_written).or(owners.first());
-        counting == Some(&&self.me)
+        // Several replicas may notice the same loss, but only one may count it. The replica that wrote
+        // the value does so. If the writer is not a replica, the primary does.
+        for owner in self.current().owners(key, self.replicas.unwrap_or(0)) {
+            if writer_of(owner.writer_id().into()) == writer {
+                return *owner == self.me;
+            }
+        }
+        let mut owners = self.current().owners(key, self.replicas.unwrap_or(0));
+        owners.next() == Some(&self.me)
     }
 
-    /// May a write be finished that has reached all targets? Not by a process that was declared
-    /// down since it started, and not before the others have confirmed that this one was not:
-    /// they may have gone on without it.
+    /// Returns true if this node may commit a write that has reached all its targets.
+    ///
+    /// A node that was declared down since the write started must not commit it. A node that was isolated
+    /// must wait until all members confirm that they have not continued without it.
     pub fn may_finish(&self, write: &WriteTicket) -> bool {
         self.coordinates(write) && self.may_replay()
     }
 
-    /// May this node bring the copies of a process that is gone to all owners? A node that leaves
-    /// before it was admitted must, or it could not hand them over.
+    /// Returns true if this node may replay the pending writes of a process that is gone.
     pub fn may_replay(&self) -> bool {
+        // A node that leaves before it was admitted must replay too. Otherwise its writes would stay
+        // pending, and it could never hand their keys over.
         let is_leaving = !self.current().contains(&self.me);
-        self.reconfirmed_by.is_none() && self.read.is_some() && (self.is_admitted || is_leaving)
+        self.reconfirmed_by.is_none()
+            && self.read_placement.is_some()
+            && (self.is_admitted || is_leaving)
     }
 
-    /// Has this node had one placement only, and the same, since the write started? Then no other
-    /// process has coordinated writes of its keys.
+    /// Returns true if the list held the same single placement when the write started as it does in this
+    /// snapshot. In that case no other process has coordinated writes of this node's keys.
     pub fn has_one_placement_since(&self, write: &WriteTicket) -> bool {
         let ids = |all: &[Arc<Placement>]| all.iter().map(|p| p.id()).collect::<Vec<_>>();
         self.placements.len() == 1 && ids(&self.placements) == ids(&write.placements)
     }
 
-    /// Did that write start in an earlier epoch? Then the rebalance may wait for its end.
+    /// Returns true if a placement was installed between the start of the write and this snapshot. The
+    /// rebalance may then be waiting for the write to end.
     pub fn is_later_than(&self, write: &WriteTicket) -> bool {
         !Arc::ptr_eq(&write.write_counter, &self.write_counter)
     }
 
-    /// Is that write still this process's to finish? If not, those that have copies finish it.
+    /// Returns true if this process still coordinates the write. After this node has rejoined as a new
+    /// process, the replicas that hold the pending write complete it instead.
     pub fn coordinates(&self, write: &WriteTicket) -> bool {
         Arc::ptr_eq(&write.sequence, &self.sequence)
     }

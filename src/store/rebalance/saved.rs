@@ -1,24 +1,24 @@
-//! What a data directory tells a rebalance, and what is reloaded from it.
+//! The rebalancing state that a node keeps in its data directory, and the keys that it reloads from there.
 
 use std::sync::Arc;
 
 use crate::store::placement::{Key, NodeId, Placement};
 
-/// What a node has saved in its directory about itself.
+/// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]
 pub struct Saved {
-    /// The processes whose keys the directory holds: the last one that was synced in the placement,
-    /// or has joined since.
+    /// The processes whose keys the directory holds. These are the process that saved `placement`, if it
+    /// was a member, and the later processes that became synced while using this directory.
     pub processes: Vec<NodeId>,
-    /// The last placement by which the node read. None before there was one.
+    /// The node's last read placement. None if the node has never switched to a placement.
     pub placement: Option<Arc<Placement>>,
-    /// Larger for a later placement.
+    /// The switch number of `placement`. A later placement has a higher number.
     pub switch_number: u64,
 }
 
 impl Saved {
-    /// Does the directory hold what a member of that placement held?
-    pub(super) fn is_of(&self, placement: &Placement) -> bool {
+    /// Returns true if the directory holds the keys of a member of `placement`.
+    pub(super) fn holds_keys_of(&self, placement: &Placement) -> bool {
         self.processes
             .iter()
             .any(|process| placement.contains(process))
@@ -35,37 +35,38 @@ impl PartialEq for Saved {
     }
 }
 
-/// From what a network was restored.
+/// Describes the saved state from which a cluster was restored.
 #[derive(Debug, Clone)]
 pub struct Restored {
-    /// The newest placement that anybody had saved.
+    /// The newest placement that any of the restoring nodes had saved.
     pub placement: Arc<Placement>,
-    /// Its switch number.
+    /// The switch number of that placement.
     pub switch_number: u64,
-    /// When that was: the latest generation of its first members, in milliseconds since 1970.
+    /// The time of the restore, in milliseconds since 1970. It is taken from the highest generation among
+    /// the first members of the restored cluster.
     pub at: i64,
 }
 
-/// How a directory was used, and is used again.
+/// Describes when a data directory was last in use, and how the operator wants to restart from it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Used {
-    /// The operator does not want to wait for members that are missing.
+    /// Whether the operator has told the node to start without waiting for missing members.
     pub is_forced: bool,
-    /// When the node was a member of a settled network last, not on the smaller side of a split, in
-    /// milliseconds since 1970. None if that is not known.
+    /// The last time that the node was a member of a settled cluster, in milliseconds since 1970, or None if
+    /// unknown. Time spent on the minority side of a network partition does not count.
     pub at: Option<i64>,
 }
 
-/// What is to be brought from the disk into the table.
+/// Selects the keys that a node must load from its data directory into its table.
 #[derive(Debug, Clone)]
 pub enum Reload {
-    /// Everything: it is among what the network is restored from.
+    /// All keys, because the cluster is being restored from this directory, among others.
     All,
-    /// The keys of which the network has nothing.
+    /// Only the keys of which the running cluster has no replica left.
     Lost(LostKeys),
 }
 
-/// Keys of which no owner is left that this node knew.
+/// The set of keys whose replicas, as this node last knew them, are all gone.
 #[derive(Debug, Clone)]
 pub struct LostKeys {
     pub(super) placement: Arc<Placement>,
@@ -74,19 +75,19 @@ pub struct LostKeys {
 }
 
 impl LostKeys {
-    /// Is this key one of them?
+    /// Returns true if all replicas of `key` are gone.
     pub fn include(&self, key: Key<'_>) -> bool {
         let mut owners = self.placement.owners(key, self.replicas);
         owners.all(|owner| self.gone.contains(owner))
     }
 }
 
-/// The part of the rebalance of a node with a directory.
+/// The additional rebalancing state of a node that has a data directory.
 #[derive(Debug)]
 pub(super) struct DiskState {
-    /// What is on disk.
+    /// The state that was last saved to disk.
     pub(super) saved: Saved,
     pub(super) used: Used,
-    /// What the caller must bring into the table.
+    /// The keys that the caller must load into the table before the rebalance can continue.
     pub(super) must_reload: Option<Reload>,
 }

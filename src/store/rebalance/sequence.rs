@@ -1,7 +1,7 @@
-//! `WriteSequence`: numbers the writes that one process coordinates, and knows which are finished.
+//! `WriteSequence`: numbers the writes that one process coordinates, and tracks which are still pending.
 //!
-//! A write is finished when all owners have the same of it for good: its entry, or the one that
-//! undoes it. Until then owners must not show their copies.
+//! A write is *finished* once all replicas have the same final result, which is either the written entry or
+//! its rollback. Until then the write is *pending*, and replicas must not return it to readers.
 
 use std::collections::BTreeSet;
 
@@ -9,36 +9,38 @@ use crate::store::placement::NodeId;
 use crate::store::versions::next_version;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
-/// The numbers of the writes of one process, from 1 on. Shared by threads.
+/// Assigns sequence numbers, starting at 1, to the writes of one process. Threads share one instance.
 #[derive(Debug)]
 pub struct WriteSequence {
     /// The process that coordinates the writes.
     coordinator: NodeId,
-    /// Identifies it in versions.
+    /// The writer id that the coordinator embeds in the versions that it assigns.
     writer: u16,
-    /// Held for a look-up.
+    /// Guards the sequence numbers. The lock is only held for a lookup or an update.
     numbers: Mutex<Numbers>,
-    /// Notified when the smallest unfinished number grows while somebody waits.
+    /// Notified when a write finishes while a thread is waiting.
     finished: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct Numbers {
-    /// The largest number in use.
+    /// The highest sequence number assigned so far.
     last: i64,
-    unfinished: BTreeSet<i64>,
+    /// The sequence numbers of the pending writes.
+    pending: BTreeSet<i64>,
+    /// The number of threads that are waiting for a write to finish.
     waiting: usize,
 }
 
 impl Numbers {
-    fn first_unfinished(&self) -> i64 {
-        let first = self.unfinished.first().copied();
+    fn first_pending(&self) -> i64 {
+        let first = self.pending.first().copied();
         first.unwrap_or(self.last + 1)
     }
 }
 
 impl WriteSequence {
-    /// The writes of that process, which has made none.
+    /// Creates the sequence of a process that has not coordinated any writes yet.
     pub fn new(coordinator: NodeId) -> WriteSequence {
         WriteSequence {
             writer: coordinator.writer_id(),
@@ -48,50 +50,54 @@ impl WriteSequence {
         }
     }
 
-    /// The process that coordinates the writes.
+    /// Returns the process that coordinates the writes.
     pub fn coordinator(&self) -> &NodeId {
         &self.coordinator
     }
 
-    /// The version of a write of this process at this time when `newest` is the newest known
-    /// version of the key. No other write of the key has it.
+    /// Returns the version for a write that this process makes at time `unix_millis`. The version is higher
+    /// than `newest`, the highest known version of the key, and no other write of the key has it.
     pub fn next_version(&self, unix_millis: i64, newest: i64) -> i64 {
         let version = next_version(unix_millis, newest, self.writer);
-        debug_assert!(version > newest, "a write is newer than what it replaces");
+        debug_assert!(
+            version > newest,
+            "a write must have a higher version than the entry that it replaces"
+        );
         version
     }
 
-    /// The number of a write that starts.
+    /// Registers a new pending write and returns its sequence number.
     pub fn begin(&self) -> i64 {
         let mut numbers = self.numbers.lock();
         numbers.last += 1;
         let number = numbers.last;
-        numbers.unfinished.insert(number);
+        numbers.pending.insert(number);
         number
     }
 
-    /// The write of that number is finished.
+    /// Marks the write with this sequence number as finished, and wakes the threads that are waiting.
     pub fn finish(&self, number: i64) {
         let mut numbers = self.numbers.lock();
-        let was_unfinished = numbers.unfinished.remove(&number);
-        debug_assert!(was_unfinished, "a write is finished once");
+        let was_pending = numbers.pending.remove(&number);
+        debug_assert!(was_pending, "a write must be finished only once");
         if numbers.waiting > 0 {
             self.finished.notify_all();
         }
     }
 
-    /// All writes with smaller numbers are finished.
+    /// Returns the lowest sequence number that is pending or unused. All writes with lower numbers are
+    /// finished.
     pub fn first_unfinished(&self) -> i64 {
-        self.numbers.lock().first_unfinished()
+        self.numbers.lock().first_pending()
     }
 
-    /// Blocks until the write of that number is finished, or until the deadline. Returns whether
-    /// it is.
+    /// Blocks until the write with this sequence number is finished or the deadline passes. Returns true if
+    /// the write is finished.
     pub fn wait_until_finished(&self, number: i64, deadline: impl Into<Instant>) -> bool {
         let mut numbers = self.numbers.lock();
         numbers.waiting += 1;
-        let is_open = |numbers: &mut Numbers| numbers.unfinished.contains(&number);
-        let is_finished = wait_while(&self.finished, &mut numbers, deadline.into(), is_open);
+        let is_pending = |numbers: &mut Numbers| numbers.pending.contains(&number);
+        let is_finished = wait_while(&self.finished, &mut numbers, deadline.into(), is_pending);
         numbers.waiting -= 1;
         is_finished
     }

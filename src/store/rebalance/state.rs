@@ -1,4 +1,5 @@
-//! `Rebalance`: what one node knows of the members and their placements. It takes no step by itself.
+//! `Rebalance`: what one node knows about the members and their placements. This file defines the state and
+//! its basic operations. The phase transitions are in `state_machine`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -12,85 +13,88 @@ use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::table::Cursor;
 
-/// Copies kept of each key unless a node requires another number.
+/// The replication factor that a cluster uses unless a node requires a different value.
 pub const DEFAULT_REPLICAS: usize = 3;
 
-/// The processes that take part, as membership knows them.
+/// The processes that take part in the cluster, as reported by gossip or by consensus.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberSnapshot {
     /// This process.
     pub me: NodeId,
-    /// The members on the ring, without this node when it leaves.
+    /// The members on the ring. This node is not included while it is leaving.
     pub live: BTreeSet<NodeId>,
-    /// Members that have left and still reply.
+    /// The members that have left the ring but still reply to calls.
     pub leaving: BTreeSet<NodeId>,
 }
 
-/// Who decides which processes take part.
+/// The mechanism that decides which processes are members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Authority {
-    /// Each node, by what it hears.
+    /// Each node decides for itself, based on gossip.
     Gossip {
-        /// Members are down that may be running.
+        /// Whether some members are marked down but may still be running.
         has_out_of_reach: bool,
     },
-    /// The members together.
+    /// The members decide together, by consensus.
     Consensus {
-        /// This process is one of them.
+        /// Whether this process is one of the agreed members.
         is_member: bool,
-        /// Those that were dropped since the store was settled, and may return.
+        /// The members that were removed since the store last settled, and that may still return.
         absent: BTreeSet<Location>,
     },
 }
 
-/// Names the attempt that a page belongs to. Pages of an abandoned attempt do not count.
+/// Identifies one attempt to copy keys from the sources. Pages of an abandoned attempt do not count as
+/// progress.
 pub type AttemptId = u64;
 
-/// One node's part in the rebalancing of its network.
+/// One node's state in the rebalancing protocol.
 #[derive(Debug)]
 pub struct Rebalance {
     /// The part of the state that requests use.
     pub(super) routing: Routing,
     pub(super) members: MemberSnapshot,
     pub(super) authority: Authority,
-    /// Leaving members that reply no more.
+    /// The leaving members that have stopped replying.
     pub(super) gone: BTreeSet<NodeId>,
-    /// A member has gone on without this node, which is leaving and did not reply to it.
-    pub(super) is_taken_for_gone: bool,
-    /// This node has known another member.
+    /// Whether a member has continued without this node, because this node was leaving and did not reply.
+    pub(super) is_considered_gone: bool,
+    /// Whether this node has ever known another member.
     pub(super) had_peers: bool,
-    /// The node has joined its network, or has found none.
+    /// Whether this node has joined its cluster or has found that there is no cluster to join.
     pub(super) has_joined: bool,
-    /// This node offers all it holds: it was declared down and has rejoined, or it started a
-    /// new list among others.
+    /// Whether this node sends pullers every key that it holds for them, instead of only its share of the
+    /// keys that move. It does so after it has rejoined, started a new list, or reloaded keys from disk.
     pub(super) offers_all: bool,
-    /// Members that have this node in their placement and share its read placement.
+    /// The members that have confirmed that they count on this node and share its placement list.
     pub(super) confirmed_by: BTreeSet<NodeId>,
-    /// The latest status of each member.
+    /// The latest status received from each member.
     pub(super) statuses: BTreeMap<NodeId, RebalanceStatus>,
-    /// Grows with everything that others are told or that a waiting thread may wait for.
+    /// Counts the changes that must be reported to peers or that a thread may be waiting for.
     pub(super) changes: u64,
-    /// The snapshot of this epoch was published: no later write belongs to an older one.
+    /// Whether a snapshot with the current write counter has been published. Once it has, no new write
+    /// can start on an older counter.
     pub(super) is_published: bool,
-    /// More than half of the members confirm this node. Always true where splits do not stop it.
+    /// Whether a majority of the members confirms this node. This is always true in a cluster that keeps
+    /// serving during network partitions.
     pub(super) has_quorum: bool,
-    /// Older epochs with writes in progress.
+    /// The write counters of earlier placements, which may still have writes in progress.
     pub(super) draining: Vec<Arc<WriteCounter>>,
-    /// The current attempt to copy.
+    /// The id of the current attempt to copy keys.
     pub(super) attempt_id: AttemptId,
-    /// Where copying from each source continues. None when it is done.
+    /// The position of the next page to request from each source, or None if the source has sent everything.
     pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
-    /// The number of the read placement: larger for a later one.
+    /// The switch number of the read placement. A later read placement has a higher number.
     pub(super) switch_number: u64,
-    /// What this node has on disk. None without a directory.
+    /// What this node has saved on disk. None if it has no data directory.
     pub(super) storage: Option<DiskState>,
-    /// From what the network was restored, if it was.
+    /// The saved placement from which the cluster was restored. None if it was not restored from disk.
     pub(super) restored: Option<Restored>,
 }
 
 impl Rebalance {
-    /// A node that knows no other member and is not admitted. `replicas` is the number of
-    /// copies it requires; None accepts the network's.
+    /// Creates the state of a node that knows no other member and is not admitted. `replicas` is the
+    /// replication factor that the node requires. With None, it accepts the cluster's setting.
     pub fn new(me: NodeId, replicas: Option<usize>) -> Rebalance {
         let live = BTreeSet::from([me.clone()]);
         Rebalance {
@@ -104,7 +108,7 @@ impl Rebalance {
                 has_out_of_reach: false,
             },
             gone: BTreeSet::new(),
-            is_taken_for_gone: false,
+            is_considered_gone: false,
             had_peers: false,
             has_joined: false,
             offers_all: false,
@@ -122,29 +126,32 @@ impl Rebalance {
         }
     }
 
-    /// The choices of the network, which count unless the node requires others.
+    /// Adopts the cluster's settings, except where this node already has a setting of its own.
     pub fn agree_on(&mut self, replicas: usize, stops_on_split: bool) {
         self.routing.replicas.get_or_insert(replicas);
         self.routing.stops_on_split.get_or_insert(stops_on_split);
     }
 
-    /// The node requires that choice for splits (see [`Routing::stops_on_split`]).
+    /// Sets how this node requires the cluster to behave during a network partition (see
+    /// [`Routing::stops_on_split`]).
     pub fn require_stop_on_split(&mut self, stops: bool) {
         self.routing.stops_on_split = Some(stops);
         self.changes += 1;
     }
 
-    /// A snapshot of the part of the state that requests use.
+    /// Returns a snapshot of the part of the state that requests use.
     pub fn routing(&self) -> Routing {
         self.routing.clone()
     }
 
-    /// Grows with everything that others are told or that a waiting thread may wait for.
+    /// Returns a counter that increases with every change that must be reported to peers or that a thread
+    /// may be waiting for.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// The other processes that take part: live members, and leaving ones that still reply.
+    /// Returns the other processes that take part: the live members, and the leaving members that still
+    /// reply.
     pub fn peers(&self) -> Vec<NodeId> {
         let leaving = self.members.leaving.iter();
         let leaving = leaving.filter(|node| !self.gone.contains(*node));
@@ -152,31 +159,38 @@ impl Rebalance {
         all.filter(|node| **node != self.me).cloned().collect()
     }
 
-    /// Is this process down? One that has left is not.
+    /// Returns true if the process is down. A process that is leaving does not count as down.
     pub fn is_down(&self, node: &NodeId) -> bool {
         !self.members.live.contains(node) && !self.members.leaving.contains(node)
     }
 
-    /// May a leaving node exit? When all that stay read by a placement without it, or when one
-    /// of them has gone on without it: what it holds may be old. If none stays, the caller
-    /// decides how long to wait for another.
+    /// Returns true if this node is leaving and has completed its handoff, or cannot complete it.
+    ///
+    /// The handoff is complete when all remaining members read by a placement without this node. It cannot
+    /// be completed once a member has continued without this node, because this node's keys may then be
+    /// stale. If no member remains, the result is false and the caller decides how long to wait for one.
     pub fn may_exit(&self) -> bool {
         let current = self.current();
+        // A member that has not switched may still read from this node or copy keys from it.
         let is_handed_over = self.phase >= Phase::Drained && self.all_have_reached(Phase::Switched);
         !current.is_empty()
             && !current.contains(&self.me)
-            && (is_handed_over || self.is_taken_for_gone)
+            && (is_handed_over || self.is_considered_gone)
     }
 
+    /// Makes `placement` the current placement and restarts the phases.
     pub(super) fn install(&mut self, placement: Arc<Placement>) {
         let placements = Arc::make_mut(&mut self.routing.placements);
+        // An earlier placement recurs when a node joins and leaves again. It then moves to the end.
         placements.retain(|known| known.id() != placement.id());
         placements.push(placement);
-        self.restart();
+        self.restart_phases();
     }
 
-    /// Starts over with the current placement.
-    pub(super) fn restart(&mut self) {
+    /// Returns to the first phase of the current placement.
+    pub(super) fn restart_phases(&mut self) {
+        // New writes get a new counter. With a shared counter, a steady stream of writes would keep the
+        // count above zero, and the node would never be drained.
         self.draining
             .push(std::mem::take(&mut self.routing.write_counter));
         self.is_published = false;
@@ -185,37 +199,44 @@ impl Rebalance {
         self.restart_transfer();
     }
 
-    /// Copies everything again. A node that is synced holds everything and need not.
+    /// Starts copying from all sources from the beginning. A node that is already synced holds all its
+    /// keys, so the call has no effect there.
     pub(super) fn restart_transfer(&mut self) {
         if self.phase > Phase::Drained {
             return;
         }
         self.attempt_id += 1;
-        let is_member = self.current().contains(&self.me);
-        let sources = self.peers().into_iter().filter(|_| is_member);
-        self.sources = sources
-            .map(|node| (node, Some(Cursor::default())))
-            .collect();
+        self.sources.clear();
+        // A leaving node is not a replica of any key, so it has nothing to copy.
+        if self.current().contains(&self.me) {
+            for peer in self.peers() {
+                self.sources.insert(peer, Some(Cursor::default()));
+            }
+        }
     }
 
+    /// Returns true if the read placement is the current placement.
     pub(super) fn reads_by_current(&self) -> bool {
         let current = self.current().id();
-        self.read.as_ref().is_some_and(|read| read.id() == current)
+        self.read_placement
+            .as_ref()
+            .is_some_and(|read| read.id() == current)
     }
 
-    /// Have all other members of the current placement reached that phase of it?
+    /// Returns true if every other member has reported at least `phase` for the current placement.
     pub(super) fn all_have_reached(&self, phase: Phase) -> bool {
         let mut others = self.current().members().filter(|node| **node != self.me);
         others.all(|node| self.has_reached(node, phase))
     }
 
+    /// Returns true if `node` has reported at least `phase` for the current placement.
     pub(super) fn has_reached(&self, node: &NodeId, phase: Phase) -> bool {
         let current = self.current().id();
         let status = self.statuses.get(node);
         status.is_some_and(|status| status.placement_id == current && status.phase >= phase)
     }
 
-    /// Have all peers said so, in the current placement?
+    /// Returns true if every peer has reported that it has the current placement and is not admitted.
     pub(super) fn none_is_admitted(&self) -> bool {
         let current = self.current().id();
         self.peers().iter().all(|node| {
@@ -224,8 +245,9 @@ impl Rebalance {
         })
     }
 
-    /// Is this process no member yet? Then it does not know which others run.
-    pub(super) fn waits_for_seat(&self) -> bool {
+    /// Returns true if consensus has not made this process a member yet. Until it has, the process does
+    /// not know which other processes are running.
+    pub(super) fn awaits_membership(&self) -> bool {
         matches!(
             self.authority,
             Authority::Consensus {

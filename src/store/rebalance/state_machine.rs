@@ -1,4 +1,7 @@
-//! The five steps from one placement to the next, and the events after which a node takes them.
+//! The transitions through the five phases of a rebalance, and the events that trigger them.
+//!
+//! An event updates the state and then calls `advance`, which makes every transition that has become
+//! possible.
 
 use std::sync::Arc;
 
@@ -7,25 +10,26 @@ use super::state::{Authority, MemberSnapshot, Rebalance};
 use super::status::Phase;
 use crate::store::placement::{NodeId, Placement};
 
-/// The most processes of one directory that are remembered.
+/// The maximum number of processes that a data directory remembers having been used by.
 const MAX_PROCESSES: usize = 16;
 
 impl Rebalance {
-    /// Starts a network: this node holds all there is. Keeps `replicas` copies unless the node
-    /// requires another number.
+    /// Starts a new cluster with this node as its first member. The replication factor is `replicas`,
+    /// unless the node already requires a different value.
     pub fn bootstrap(&mut self, replicas: usize) {
         self.start_list(replicas);
         self.advance();
     }
 
-    /// The node has joined: from now on it may start a list of placements with those it knows.
-    /// Before, it may not know the member that has one.
+    /// Records that this node has joined, which allows it to start a placement list if no member has one.
+    /// Before it has joined, the node may simply not have heard of the member that has a list.
     pub fn mark_joined(&mut self) {
         self.has_joined = true;
         self.advance();
     }
 
-    /// More than half of the members confirm this node, or not any more. Has that changed?
+    /// Records whether a majority of the members confirms this node, and returns true if that has changed.
+    /// The call has no effect if the members are chosen by consensus.
     pub fn set_quorum(&mut self, has_quorum: bool) -> bool {
         let is_changed = self.has_quorum != has_quorum && !self.is_agreed;
         if is_changed {
@@ -36,7 +40,7 @@ impl Rebalance {
         is_changed
     }
 
-    /// Takes over what membership knows now.
+    /// Applies a new set of members, and installs a new placement if the live members have changed.
     pub fn update_members(&mut self, members: MemberSnapshot) {
         if members == self.members {
             return;
@@ -45,13 +49,15 @@ impl Rebalance {
             self.rejoin_as(members.me.clone());
         }
         self.members = members;
-        // A peer may have come and left between two updates.
+        // Leaving members count too, because a peer may have joined and left between two updates.
         let is_alone = self.members.live.iter().all(|node| *node == self.me);
         self.had_peers |= !is_alone || !self.members.leaving.is_empty();
         let placement = Placement::new(self.members.live.iter().cloned());
         if placement.id() != self.current().id() {
             self.install(Arc::new(placement));
         } else {
+            // The placement is unchanged, but the set of leaving members may not be. Leaving members are
+            // sources too, so a different node may now be responsible for sending a key.
             self.restart_transfer();
         }
         let members = &self.members;
@@ -62,12 +68,14 @@ impl Rebalance {
         self.advance();
     }
 
-    /// A call to a node failed. If the node is leaving, it is gone. Returns
-    /// whether that is so and was not known.
+    /// Records that a call to `node` has failed, which marks the node as gone if it is leaving. Returns
+    /// true if this call marked it as gone. The call has no effect if the members are chosen by consensus.
     pub fn mark_gone(&mut self, node: &NodeId) -> bool {
         let is_news = !self.is_agreed
             && self.members.leaving.contains(node)
             && self.gone.insert(node.clone());
+        // The remaining sources have skipped the keys that the gone node was supposed to send. The copy
+        // must start again, so that the next replica of each such key sends it.
         if is_news {
             self.restart_transfer();
             self.sources.remove(node);
@@ -77,31 +85,39 @@ impl Rebalance {
         is_news
     }
 
-    /// The snapshot of the current state was published ([`routing`](Rebalance::routing)): takes
-    /// the steps that are possible now.
+    /// Records that the caller has published a snapshot of the current state (see
+    /// [`routing`](Rebalance::routing)), and makes the transitions that have become possible.
     pub fn on_published(&mut self) {
         self.is_published = true;
         self.advance();
     }
 
-    /// Takes over the members, and who has decided on them.
+    /// Applies a new set of members together with the authority that decided on them.
     pub fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
         let is_agreed = matches!(authority, Authority::Consensus { .. });
         if is_agreed {
+            // Under consensus, a lease decides whether this node may serve. Confirmations are not needed.
             self.routing.reconfirmed_by = None;
             self.has_quorum = true;
         }
         self.routing.is_agreed = is_agreed;
-        self.changes += u64::from(self.authority != authority);
-        // No step is taken between these two: one that is not absent any more may be a member now.
+        if self.authority != authority {
+            self.changes += 1;
+        }
+        // No transition may happen between the next two statements. A node that has stopped being absent
+        // may have become a member. In between it would be neither, and this node would not wait for its
+        // keys.
         self.authority = authority;
         self.update_members(members);
         self.advance();
     }
 
-    /// What must be saved durably before the node can go on, if anything.
+    /// Returns the state that the caller must save durably before this node can enter its next phase, or
+    /// None if there is nothing to save.
     pub fn wanted_save(&self) -> Option<Saved> {
         let saved = &self.storage.as_ref()?.saved;
+        // Peers may switch as soon as this node reports that it is synced. A restore must then be able to
+        // tell that this directory holds the keys of this process.
         if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
             let mut processes = saved.processes.clone();
             processes.push(self.me.clone());
@@ -111,11 +127,15 @@ impl Rebalance {
                 ..saved.clone()
             });
         }
+        // Peers may drop keys once all nodes have switched. A restore must then use the new placement.
         if self.is_ready_for(Phase::Switched) && !self.may_switch() {
             let current = self.current().clone();
-            let processes = Some(self.me.clone()).filter(|me| current.contains(me));
+            let mut processes = Vec::new();
+            if current.contains(&self.me) {
+                processes.push(self.me.clone());
+            }
             return Some(Saved {
-                processes: processes.into_iter().collect(),
+                processes,
                 placement: Some(current),
                 switch_number: self.next_switch_number(),
             });
@@ -123,7 +143,7 @@ impl Rebalance {
         None
     }
 
-    /// This is on disk now.
+    /// Records that the caller has saved `saved` durably.
     pub fn on_saved(&mut self, saved: Saved) {
         if let Some(storage) = &mut self.storage {
             self.switch_number = self.switch_number.max(saved.switch_number);
@@ -133,7 +153,8 @@ impl Rebalance {
         }
     }
 
-    /// That is in the table. If the node `has_lost_keys`, it offers all that it holds.
+    /// Records that the caller has loaded the keys that [`must_reload`](Rebalance::must_reload) asked for.
+    /// If `has_lost_keys` is true, some of them exist on no other node, so this node offers all its keys.
     pub fn on_reloaded(&mut self, has_lost_keys: bool) {
         if let Some(storage) = &mut self.storage {
             storage.must_reload = None;
@@ -143,38 +164,45 @@ impl Rebalance {
         }
     }
 
-    /// Writes may have ended: takes every step that is possible now.
+    /// Makes every transition that is possible, and updates the routing state. The caller must also call
+    /// this method when a write ends that the rebalance may be waiting for.
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
-        self.take_steps();
+        self.make_transitions();
         if before != (self.phase, self.is_serving()) {
             self.changes += 1;
         }
-        self.routing.present = self.peers().into_iter().collect();
-        let present = self.routing.present.iter();
-        let drained = present.filter(|node| self.has_reached(node, Phase::Drained));
-        self.routing.drained = drained.cloned().collect();
-        let mut undrained = self.present.difference(&self.drained);
-        self.routing.has_unknown_writer = undrained.any(|node| self.has_other_list(node));
+        self.routing.active_peers = self.peers().into_iter().collect();
+        let active_peers = self.routing.active_peers.iter();
+        let drained = active_peers.filter(|node| self.has_reached(node, Phase::Drained));
+        self.routing.drained_peers = drained.cloned().collect();
+        let mut undrained = self.active_peers.difference(&self.drained_peers);
+        self.routing.has_unknown_writer =
+            undrained.any(|node| self.may_have_unknown_placement(node));
         self.routing.missing = self.missing();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
-            "a node that has switched reads by the current placement"
+            "a node that has switched must read by the current placement"
         );
         debug_assert!(
             self.phase < Phase::Settled || self.placements.len() == 1,
-            "a settled node has one placement"
+            "a settled node must have exactly one placement"
         );
         debug_assert!(
-            self.read.as_ref().is_none_or(|read| self.knows(read.id())),
-            "writes go to the placement that reads use"
+            self.read_placement
+                .as_ref()
+                .is_none_or(|read| self.knows(read.id())),
+            "the read placement must be on the list, so that it receives every write"
         );
     }
 
-    fn take_steps(&mut self) {
+    /// Makes the phase transitions in order, so that one call can pass through several phases.
+    fn make_transitions(&mut self) {
         self.serve_if_reconfirmed();
         self.admit_if_confirmed();
         self.bootstrap_if_no_member_did();
+        // Peers copy from this node as soon as it is drained. By then its table must contain the writes
+        // that started earlier and the keys that it reloads from disk, or the peers would miss them.
         if self.phase == Phase::Installed && self.is_drained() && self.must_reload().is_none() {
             self.routing.phase = Phase::Drained;
         }
@@ -182,59 +210,71 @@ impl Rebalance {
             self.routing.phase = Phase::Synced;
             let current = self.current().id();
             self.routing.synced.insert(current);
-            self.routing.holds_read |= self.reads_by_current();
+            self.routing.holds_read_placement |= self.reads_by_current();
         }
         if self.is_ready_for(Phase::Switched) && self.may_switch() {
             self.switch_number = self.next_switch_number();
-            self.routing.read = Some(self.current().clone());
-            self.routing.holds_read = true;
+            self.routing.read_placement = Some(self.current().clone());
+            self.routing.holds_read_placement = true;
             self.routing.phase = Phase::Switched;
         }
         let all_switched = self.all_peers_have_switched();
-        // Without the confirmations that the old placement requires, it must not be forgotten.
+        // Settling drops keys and stops replication to the old placements, so no peer may still read by
+        // them. A node without a quorum must also keep the old placement. If it forgot the members that it
+        // cannot reach, a minority would consider itself the whole cluster.
         if self.phase == Phase::Switched && all_switched && self.has_quorum {
             let current = self.current().clone();
             self.routing.replace_list(vec![current.clone()]);
+            // Replacing the list cleared `synced`. If a new placement arrives, peers that still read by
+            // this placement need this node to keep answering.
             self.routing.synced.insert(current.id());
             self.offers_all = false;
             self.routing.phase = Phase::Settled;
         }
     }
 
-    /// Has all been done for that phase, unless it must be saved first?
+    /// Returns true if all conditions for entering `phase` are met, apart from saving the state to disk.
     fn is_ready_for(&self, phase: Phase) -> bool {
         match (self.phase, phase) {
             (Phase::Drained, Phase::Synced) => {
+                // Every source must have sent its last page. No absent member may hold the only replica
+                // of a key either, because the cluster would switch and then report that key as missing.
                 self.sources.values().all(Option::is_none)
-                    && self.read.is_some()
+                    && self.read_placement.is_some()
                     && self.awaited().is_empty()
             }
-            // Without the confirmations of the others it must not forget them, above all not on disk.
             (Phase::Synced, Phase::Switched) => {
+                // A member that is not synced would lack keys that reads are routed to. The quorum is needed
+                // because a switch is saved to disk. A minority that saved a placement without the other
+                // members could later be restored without them.
                 self.all_have_reached(Phase::Synced) && self.has_quorum
             }
             _ => false,
         }
     }
 
-    /// May that peer have had a placement that this node has not had? Those before a shared one are over.
-    fn has_other_list(&self, node: &NodeId) -> bool {
+    /// Returns true if the peer may have used a placement that is not on this node's list.
+    fn may_have_unknown_placement(&self, node: &NodeId) -> bool {
         let Some(status) = self.statuses.get(node) else {
+            // The peer has not reported its list. Assume the worst if it is a member of the oldest placement.
             return self.placements[0].contains(node);
         };
-        let known = status.placement_ids.iter().map(|id| self.knows(*id));
-        known
-            .skip_while(|is_known| !is_known)
-            .any(|is_known| !is_known)
+        // Unknown placements before the first shared placement are harmless, because their rebalance is over.
+        let ids = status.placement_ids.iter();
+        let mut from_first_shared = ids.skip_while(|id| !self.knows(**id));
+        from_first_shared.any(|id| !self.knows(*id))
     }
 
+    /// Returns true once all writes that started before the current placement was installed have ended.
     fn is_drained(&mut self) -> bool {
         self.draining
             .retain(|write_counter| write_counter.has_writes());
+        // Until the new snapshot is published, a write can still start with the previous snapshot.
         self.is_published && self.draining.is_empty()
     }
 
-    /// Have all peers switched, leaving ones included? Those serve clients until they exit.
+    /// Returns true if all peers have switched. Leaving peers count too, because they serve clients until
+    /// they exit.
     fn all_peers_have_switched(&self) -> bool {
         let peers = self.peers();
         peers

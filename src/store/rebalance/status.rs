@@ -1,75 +1,77 @@
-//! What nodes report to each other about their rebalance.
+//! The messages in which nodes report the progress of their rebalance to each other.
 
 use std::sync::Arc;
 
 use super::saved::{Restored, Saved};
 use crate::store::placement::{NodeId, Placement};
 
-/// How far a node is with its current placement. See the module above for each step.
+/// How far a node has progressed in its current placement. The documentation of the `rebalance` module
+/// explains each phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Writes that start now go to its owners.
+    /// New writes also go to the replicas in the current placement.
     Installed,
-    /// All writes in progress do.
+    /// All writes that started before the current placement was installed have ended.
     Drained,
-    /// The node holds all that it owns in it.
+    /// The node holds all keys that the current placement assigns to it.
     Synced,
-    /// The node reads by it.
+    /// The node routes reads by the current placement.
     Switched,
-    /// It is the only placement.
+    /// The node has forgotten all older placements.
     Settled,
 }
 
-/// What a node reports about itself.
+/// The status that a node reports to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RebalanceStatus {
-    /// The node that reports.
+    /// The node that sends the status.
     pub sender: NodeId,
-    /// Its current placement.
+    /// The id of the sender's current placement.
     pub placement_id: u64,
-    /// How far it is with that placement.
+    /// The phase that the sender has reached in its current placement.
     pub phase: Phase,
-    /// Is it admitted?
+    /// Whether the sender is admitted.
     pub admitted: bool,
-    /// The placement that its reads use, if it has one.
+    /// The id of the sender's read placement. None if the sender has no placement list yet.
     pub read_placement_id: Option<u64>,
-    /// All placements on its list, oldest first.
+    /// The ids of all placements on the sender's list, oldest first.
     pub placement_ids: Vec<u64>,
-    /// The receiver's generation, if the sender counts on the receiver: as a member of its
-    /// current placement, or as one that leaves and still replies.
+    /// The receiver's generation, if the sender counts on the receiver. The sender counts on the members of
+    /// its current placement and on leaving members that still reply.
     pub seen_generation: Option<i64>,
-    /// The receiver is leaving and did not reply: the sender has gone on without it.
+    /// Whether the sender has continued without the receiver, because the receiver was leaving and did not
+    /// reply.
     pub is_receiver_gone: bool,
-    /// How many copies of a key it keeps. None while unknown.
+    /// The sender's replication factor. None if the sender does not know it yet.
     pub replicas: Option<usize>,
-    /// Its choice for splits (see [`Routing::stops_on_split`](super::Routing::stops_on_split)).
-    /// None while unknown.
+    /// The sender's setting for network partitions (see
+    /// [`Routing::stops_on_split`](super::Routing::stops_on_split)). None if the sender does not know it yet.
     pub stops_on_split: Option<bool>,
-    /// Larger in a status that was sent later.
+    /// Orders the statuses of one sender. A more recent status has a higher number.
     pub sequence: u64,
-    /// Larger for a later read placement.
+    /// The switch number of the sender's read placement. A later read placement has a higher number.
     pub switch_number: u64,
-    /// What its directory holds, while it is not admitted. None without a directory.
+    /// The state saved in the sender's data directory. None if the sender is admitted or has no saved state.
     pub recovered: Option<Saved>,
-    /// It does not want to wait for missing members.
+    /// Whether the operator has told the sender to start without waiting for missing members.
     pub is_forced: bool,
 }
 
-/// The list of placements of an admitted node, for one that is not admitted.
+/// The placement list and the cluster settings, which an admitted node sends to a joining node.
 #[derive(Debug, Clone)]
 pub struct PlacementHistory {
     /// The placements, oldest first.
     pub placements: Vec<Arc<Placement>>,
-    /// The placement that reads use.
+    /// The id of the placement that is used to route reads.
     pub read_placement_id: u64,
-    /// How many copies of a key are kept.
+    /// The cluster's replication factor.
     pub replicas: usize,
-    /// The network's choice for splits.
+    /// Whether only the majority side keeps serving during a network partition.
     pub stops_on_split: bool,
-    /// Larger for a later read placement.
+    /// The switch number of the read placement. A later read placement has a higher number.
     pub switch_number: u64,
-    /// From what the network was restored, if it was.
+    /// The saved placement from which the cluster was restored. None if it was not restored from disk.
     pub restored: Option<Restored>,
-    /// When this node heard of it, in milliseconds since 1970. 0 in its own.
+    /// When this node received the history, in milliseconds since 1970. It is 0 in a node's own history.
     pub heard_at: i64,
 }

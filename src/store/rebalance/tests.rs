@@ -1,5 +1,5 @@
-//! Cases that rarely happen by chance: late statuses, networks that meet, lists that start
-//! among others.
+//! Tests of situations that rarely arise by chance, such as late statuses, clusters that merge, and a new
+//! placement list that starts while other members are running.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ fn update(rebalance: &mut Rebalance, me: &NodeId, live: &[&NodeId]) {
     rebalance.on_published();
 }
 
-/// One that has bootstrapped, and one that has joined it.
+/// Returns a settled cluster of two nodes, in which the first node bootstrapped and the second node joined.
 fn two_settled(one: &NodeId, other: &NodeId) -> (Rebalance, Rebalance) {
     let (mut first, mut second) = (rebalance(one), rebalance(other));
     bootstrap(&mut first);
@@ -42,7 +42,7 @@ fn two_settled(one: &NodeId, other: &NodeId) -> (Rebalance, Rebalance) {
     (first, second)
 }
 
-/// Each asks the other for its status and copies nothing, until all is settled.
+/// Lets two nodes with empty tables exchange statuses until both have settled.
 fn settle(one: &mut Rebalance, other: &mut Rebalance) {
     for _ in 0..5 {
         ask(one, other);
@@ -59,7 +59,7 @@ fn ask(asker: &mut Rebalance, asked: &Rebalance) {
     copy_nothing(asker);
 }
 
-/// All sources have nothing to send.
+/// Completes every outstanding pull as if its source had no keys to send.
 fn copy_nothing(rebalance: &mut Rebalance) {
     for (source, _) in rebalance.pulls() {
         rebalance.pulled(rebalance.attempt_id(), &source, None);
@@ -74,11 +74,17 @@ fn a_status_for_a_process_that_was_declared_down_does_not_admit_its_successor() 
     let (asked_at, late) = (hangs.isolations(), stays.status_for(&other));
     let history = stays.history();
     update(&mut stays, &one, &[&one]);
-    assert!(stays.is_settled(), "it goes on without the other");
+    assert!(
+        stays.is_settled(),
+        "the remaining node must settle without the hung node"
+    );
     update(&mut hangs, &again, &[&one, &again]);
     hangs.on_status(Some(asked_at), late.clone(), history);
     hangs.on_status(None, late, None);
-    assert!(!hangs.is_serving(), "it lacks what was written meanwhile");
+    assert!(
+        !hangs.is_serving(),
+        "the rejoined node lacks the writes that it missed"
+    );
 
     update(&mut stays, &one, &[&one, &again]);
     settle(&mut stays, &mut hangs);
@@ -89,7 +95,7 @@ fn of_two_statuses_the_later_one_counts() {
     let (one, other, guest) = (node(1, 1), node(2, 1), node(3, 1));
     let (mut mine, mut theirs) = two_settled(&one, &other);
 
-    // The placement is the same again after a guest has come and gone.
+    // After a third node has joined and left, the placement has the same id as before.
     let late = theirs.status_for(&one);
     for live in [&[&one, &other, &guest][..], &[&one, &other]] {
         update(&mut mine, &one, live);
@@ -98,7 +104,11 @@ fn of_two_statuses_the_later_one_counts() {
     }
     assert_eq!(late.placement_id, mine.current().id());
     mine.on_status(None, late, None);
-    assert_eq!(mine.phase(), Phase::Synced, "the other one still copies");
+    assert_eq!(
+        mine.phase(),
+        Phase::Synced,
+        "the peer is still copying keys"
+    );
     settle(&mut mine, &mut theirs);
 }
 
@@ -125,7 +135,7 @@ fn a_node_that_joins_two_networks_that_meet_keeps_the_list_of_one() {
     assert_eq!(
         attempts.len(),
         1,
-        "it starts to copy again with each status"
+        "the joining node must not restart its copy with every status"
     );
 
     copy_nothing(&mut joins);
@@ -151,7 +161,7 @@ fn a_node_that_starts_a_list_among_others_answers_nothing_before_it_has_copied_a
     let [one, other, new] = [1, 2, 3].map(|port| node(port, 1));
     let [mut starts, mut holder] = [&one, &other].map(rebalance);
     bootstrap(&mut holder);
-    // The node that holds everything is declared down and returns: no member is admitted.
+    // The node that holds all keys is declared down and rejoins, so no member is admitted.
     let again = node(2, 2);
     update(&mut holder, &again, &[&one, &again]);
     update(&mut starts, &one, &[&one, &again]);
@@ -168,13 +178,14 @@ fn a_node_that_starts_a_list_among_others_answers_nothing_before_it_has_copied_a
         update(rebalance, me, &[&one, &again, &new]);
         assert!(
             !rebalance.routing().may_read_at(started),
-            "one placement later nothing was copied yet"
+            "the node has still copied nothing after the next placement was installed"
         );
     }
 }
 
-/// Two nodes of one side of a split, and one of the other. Each learns that the other side has
-/// declared it down. The first one learns it first, and adopts the list of the second.
+/// Two nodes are on one side of a network partition, and a third node is on the other side. Each node learns
+/// that the other side has declared it down. The first node learns it earliest and adopts the second node's
+/// list.
 #[test]
 fn a_network_goes_on_when_its_first_member_has_a_list_and_no_member_is_admitted() {
     let [one, two, three] = [1, 2, 3].map(|port| node(port, 1));
@@ -209,7 +220,8 @@ fn a_network_goes_on_when_its_first_member_has_a_list_and_no_member_is_admitted(
     }
 }
 
-/// Another member tells of itself before this node knows the one that has a list.
+/// A joining node may receive a status from another joining node before it hears of the member that has a
+/// list.
 #[test]
 fn a_node_that_has_not_joined_yet_starts_no_list() {
     let (one, other) = (node(1, 1), node(2, 1));
@@ -220,7 +232,10 @@ fn a_node_that_has_not_joined_yet_starts_no_list() {
     ask(&mut joins, &beside);
     assert!(!joins.is_serving());
     joins.mark_joined();
-    assert!(joins.is_serving(), "no member has a list");
+    assert!(
+        joins.is_serving(),
+        "the node must start a list, because no member has one"
+    );
 }
 
 #[test]
@@ -233,7 +248,7 @@ fn a_list_is_adopted_only_from_a_node_that_has_this_one_in_its_placement() {
     joins.on_status(Some(joins.isolations()), status, first.history());
     assert!(
         joins.read_placement().is_none(),
-        "it may be forgotten meanwhile"
+        "the sender could forget its list without waiting for the joining node"
     );
     update(&mut first, &one, &[&one, &new]);
     settle(&mut first, &mut joins);
@@ -253,7 +268,7 @@ fn a_node_that_reads_by_an_unknown_placement_admits_no_other() {
     joins.on_status(Some(joins.isolations()), status, first.history());
     assert!(
         !joins.is_serving(),
-        "writes here would not go where that node reads"
+        "the joining node's writes would not reach the peer's read placement"
     );
     ask(&mut joins, &first);
     assert!(joins.is_serving());
@@ -281,10 +296,14 @@ fn a_placement_is_drained_when_the_writes_that_started_before_have_ended() {
     assert_eq!(
         first.phase(),
         Phase::Installed,
-        "a write may still start with the snapshot before"
+        "a write can still start with the previous snapshot"
     );
     first.on_published();
-    assert_eq!(first.phase(), Phase::Installed, "one has");
+    assert_eq!(
+        first.phase(),
+        Phase::Installed,
+        "an earlier write is still in progress"
+    );
     assert!(first.routing().is_later_than(&ticket));
     let later = keys
         .clone()
@@ -305,7 +324,10 @@ fn an_isolated_node_serves_again_when_all_members_have_confirmed() {
     let status = second.status_for(&one);
     first.on_status(Some(asked_before), status.clone(), None);
     first.on_status(None, status, None);
-    assert!(!first.is_serving(), "these may be older than the isolation");
+    assert!(
+        !first.is_serving(),
+        "these statuses may have been sent before the isolation"
+    );
     assert_eq!(first.lagging_peers(), [other]);
     ask(&mut first, &second);
     assert!(first.is_serving());
@@ -321,7 +343,7 @@ fn a_write_that_outlasts_its_rebalance_does_not_wait_for_a_node_that_died() {
         live: BTreeSet::from([one.clone()]),
         leaving: BTreeSet::new(),
     });
-    // The list still has the placement with the other node.
+    // When the write starts, the list still contains the placement with the dead node.
     let key = Key::new(b"key");
     let ticket = stays.routing().begin_write(key).unwrap();
     stays.on_published();
@@ -329,8 +351,8 @@ fn a_write_that_outlasts_its_rebalance_does_not_wait_for_a_node_that_died() {
     assert_eq!(stays.routing().targets(&ticket, key), []);
 }
 
-/// Three nodes that stop on a split. One is cut off from the others and declares them down. Later
-/// their processes have ended.
+/// Three nodes run with `--on-split stop`. One node is cut off from the other two and declares them down.
+/// Later it learns that their processes have exited.
 #[test]
 fn a_minority_keeps_the_placement_by_which_it_is_one() {
     let nodes = [1, 2, 3].map(|port| node(port, 1));
@@ -357,14 +379,20 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
     let silent = [other.location.clone(), third.location.clone()];
     let (mut quorum, now) = (Quorum::default(), 60_000);
     let until = quorum.until(now, &minority.routing(), &silent);
-    assert!(minority.set_quorum(now < until), "none confirms it");
+    assert!(
+        minority.set_quorum(now < until),
+        "no peer confirms the node"
+    );
     update(minority, one, &[one]);
     assert_eq!(minority.phase(), Phase::Synced);
     assert!(minority.routing().knows(before) && !minority.is_settled());
     let until = quorum.until(now, &minority.routing(), &silent);
-    assert_eq!(until, 0, "alone it would be all members of what it knows");
+    assert_eq!(
+        until, 0,
+        "the node must not count itself as the whole cluster"
+    );
 
-    // The processes of the others have ended: they do not count.
+    // The other two processes have exited, so they do not count towards the quorum.
     let until = quorum.until(now, &minority.routing(), &[]);
     assert!(minority.set_quorum(now < until));
     assert!(minority.is_settled() && !minority.routing().knows(before));

@@ -1,8 +1,10 @@
-//! `WriteTicket`: counts a write in progress, so that a rebalance can wait for its end.
+//! `WriteTicket`: counts a write while it is in progress, so that a rebalance can wait for it to end.
 //!
-//! A writer counts itself first, and then checks that its snapshot is still the latest one. The rebalance
-//! publishes a snapshot first, and then reads the count. In any order of these four operations, either the
-//! writer sees the new snapshot, or the rebalance sees the writer.
+//! Writers do not take the rebalance lock, so the two sides rely on the order of their operations. A writer
+//! first increments the counter, and then checks that its routing snapshot is still the latest. The
+//! rebalance first publishes a new snapshot, and then reads the counter. However these four operations
+//! interleave, either the writer sees the new snapshot and starts again, or the rebalance sees the writer
+//! and waits for it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -11,42 +13,44 @@ use std::sync::atomic::{AtomicUsize, fence};
 use super::sequence::WriteSequence;
 use crate::store::placement::{NodeId, Placement};
 
-/// Counts the writes in progress that started with one placement.
+/// Counts the writes in progress that started under the same current placement.
 #[derive(Debug, Default)]
 pub(super) struct WriteCounter(pub AtomicUsize);
 
 impl WriteCounter {
-    /// Are there writes in progress?
+    /// Returns true if any of the counted writes is still in progress.
     pub fn has_writes(&self) -> bool {
-        // After the snapshot of a later epoch was published: see the module.
+        // The counter must be read after the new snapshot is published, or a writer could go unnoticed.
+        // This fence pairs with the fence in `Routing::issue_ticket`.
         fence(SeqCst);
         self.0.load(SeqCst) > 0
     }
 }
 
-/// A write in progress at its primary. It is counted until it is dropped.
+/// Represents a write in progress at its primary. The write is counted until the ticket is dropped.
 #[derive(Debug)]
 pub struct WriteTicket {
     pub(super) write_counter: Arc<WriteCounter>,
     pub(super) sequence: Arc<WriteSequence>,
-    /// The placements when it started.
+    /// The placement list at the time when the write started.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
-    /// Other owners that have the write.
+    /// The other replicas that have acknowledged the write.
     pub(super) acked_by: Vec<NodeId>,
 }
 
 impl WriteTicket {
-    /// `node` has the write.
+    /// Records that `node` has acknowledged the write.
     pub fn add_ack(&mut self, node: NodeId) {
         self.acked_by.push(node);
     }
 
-    /// Numbers the writes of the process that coordinates this one.
+    /// Returns the write sequence of the process that coordinates this write.
     pub fn sequence(&self) -> &Arc<WriteSequence> {
         &self.sequence
     }
 
-    /// The owners must get another copy: they have none of it yet.
+    /// Discards all acknowledgements. The caller does this when the write has changed, for example into a
+    /// rollback, and must be sent to every replica again.
     pub fn forget_acks(&mut self) {
         self.acked_by.clear();
     }

@@ -1,4 +1,8 @@
-//! Copying keys: what a node asks of which sources, and what a source sends.
+//! Decides which keys a puller requests from its sources, and which keys each source sends.
+//!
+//! A puller asks every peer for pages of keys. Normally each key that moves is sent by exactly one source,
+//! the key's first remaining replica in the puller's read placement. When a source cannot rely on that
+//! placement, it sends every key that it holds of which the puller is a replica.
 
 use std::iter;
 use std::ops::RangeInclusive;
@@ -9,25 +13,27 @@ use super::status::Phase;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::Cursor;
 
-/// A request for a page of the keys that the puller owns.
+/// A request for one page of the keys of which the puller is a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pull {
-    /// The node that asks.
+    /// The node that requests the page.
     pub puller: NodeId,
-    /// Its current placement. A source with another one refuses.
+    /// The id of the puller's current placement. A source with a different current placement refuses.
     pub placement_id: u64,
-    /// Its read placement, if it holds what it owns there: that is not sent again.
+    /// The id of the puller's read placement, if the puller holds all its keys in that placement. The source
+    /// does not send those keys again.
     pub read_placement_id: Option<u64>,
-    /// Processes that it takes for gone, whose part falls to the next owner.
+    /// The processes that the puller considers gone. The next replica of each key sends it in their place.
     pub down: Vec<NodeId>,
-    /// Where to continue.
+    /// The position in the source's table at which the page starts.
     pub cursor: Cursor,
-    /// Digests of what the puller has of the [`SharedKeys`] in the buckets of that stripe. Empty if
-    /// it has nothing.
+    /// One digest for each bucket of the cursor's stripe, computed over the puller's entries for the
+    /// [`SharedKeys`]. The list is empty if the puller has nothing to compare.
     pub digests: Vec<u64>,
 }
 
-/// Keys that both of two nodes own now: what they have of them can be compared.
+/// The set of keys that two nodes both replicate in the current placement. The nodes can compare digests of
+/// these keys.
 #[derive(Debug, Clone)]
 pub struct SharedKeys {
     replicas: usize,
@@ -36,51 +42,55 @@ pub struct SharedKeys {
 }
 
 impl SharedKeys {
-    /// Do both own this key?
+    /// Returns true if both nodes are replicas of `key`.
     pub fn include(&self, key: Key<'_>) -> bool {
         let owners = self.current.owner_indexes(key, self.replicas);
         self.owners.iter().all(|owner| owners.contains(owner))
     }
 }
 
-/// Which keys a source sends to a puller.
+/// Selects the keys that a source sends to a puller.
 #[derive(Debug, Clone)]
 pub struct TransferFilter {
     replicas: usize,
     current: Arc<Placement>,
     /// The puller's index in the current placement.
     puller: u16,
-    /// Who holds what before the rebalance. None to send all that the puller owns.
+    /// Describes where the keys were before the rebalance. If it is None, the source sends every key of
+    /// which the puller is a replica.
     source_view: Option<SourceView>,
 }
 
-/// The placement that decides which source sends a key.
+/// The puller's read placement, which determines the source that is responsible for sending each key.
 #[derive(Debug, Clone)]
 struct SourceView {
     placement: Arc<Placement>,
-    /// The indexes of this node and of the puller.
+    /// The index of this node in the placement, if it is a member.
     me: Option<u16>,
+    /// The index of the puller in the placement, if it is a member.
     puller: Option<u16>,
-    /// For each index: is that process gone?
+    /// Whether each member is gone, by its index in the placement.
     is_gone: Vec<bool>,
 }
 
 impl TransferFilter {
-    /// Is this key sent? It is if the puller owns it now and did not before, and this node is
-    /// the first of its previous owners that is left.
+    /// Returns true if this source must send `key`. Normally that is the case if the puller has become a
+    /// replica of the key and this node is the first of the key's previous replicas that is not gone.
     pub fn includes(&self, key: Key<'_>) -> bool {
         let owners = self.current.owner_indexes(key, self.replicas);
         let view = self.source_view.as_ref();
         owners.contains(&self.puller) && view.is_none_or(|view| view.includes(key, self.replicas))
     }
 
-    /// Can a key in this range of points be sent? Lets a source skip ranges without looking
-    /// at their keys, as nearly all are for most pullers when one node joins.
+    /// Returns true if any key in this range of ring positions may have to be sent. A source uses this to
+    /// skip whole ranges without looking at their keys. When one node joins, most pullers need almost no
+    /// keys.
     pub fn may_include_points(&self, points: RangeInclusive<u32>) -> bool {
         let before = self.source_view.as_ref().map(|view| &view.placement);
         let placements = before.into_iter().chain([&self.current]);
         let starts = placements.flat_map(|placement| placement.arc_starts(points.clone()));
-        // The keys from one of these points to the next have the same owners.
+        // All keys between two consecutive arc starts have the same replicas, so one point stands for them
+        // all.
         let mut starts = iter::once(*points.start()).chain(starts);
         starts.any(|point| self.includes(Key { bytes: b"", point }))
     }
@@ -93,6 +103,8 @@ impl SourceView {
         puller: &NodeId,
         down: &[NodeId],
     ) -> SourceView {
+        // The puller's list of gone processes is used instead of this node's own view, so that all sources
+        // agree on who sends each key. Without the list, no source would send the keys of a gone replica.
         let is_gone = |node: &NodeId| node != me && down.contains(node);
         SourceView {
             me: placement.index_of(me),
@@ -102,47 +114,68 @@ impl SourceView {
         }
     }
 
+    /// Returns true if the puller lacks `key` and this node is responsible for sending it.
     fn includes(&self, key: Key<'_>, replicas: usize) -> bool {
         let owners = self.placement.owner_indexes(key, replicas);
-        let has_it = self.puller.is_some_and(|puller| owners.contains(&puller));
-        let mut left = owners
+        if self.puller.is_some_and(|puller| owners.contains(&puller)) {
+            return false;
+        }
+        let first_live = owners
             .iter()
-            .filter(|index| !self.is_gone[usize::from(**index)]);
-        !has_it && left.next().is_none_or(|first| Some(*first) == self.me)
+            .find(|index| !self.is_gone[usize::from(**index)]);
+        match first_live {
+            Some(first) => Some(*first) == self.me,
+            // All previous replicas are gone, so any node that happens to hold the key sends it.
+            None => true,
+        }
     }
 }
 
 impl Rebalance {
-    /// The pages to ask for now, each with its source.
+    /// Returns the next page request for each source that has not sent everything yet. The list is empty
+    /// unless this node is in the drained phase.
     pub fn pulls(&self) -> Vec<(NodeId, Pull)> {
-        let (Some(read), Phase::Drained) = (&self.read, self.phase) else {
+        let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
             return Vec::new();
         };
         let members = self.placements.iter().flat_map(|known| known.members());
         let down: Vec<NodeId> = members.filter(|node| self.is_gone(node)).cloned().collect();
-        // The placement of a new network says who is to hold what, and nobody does yet.
-        let has_read = self.holds_read || !read.contains(&self.me);
-        let pull = |cursor: &Cursor| Pull {
-            puller: self.me.clone(),
-            placement_id: self.current().id(),
-            read_placement_id: has_read.then(|| read.id()),
-            down: down.clone(),
-            cursor: cursor.clone(),
-            digests: Vec::new(),
+        // In the first placement of a new list, this node does not hold the keys that are assigned to it
+        // yet. It must not name that placement, because the sources would then skip those keys.
+        let read_placement_id = if self.holds_read_placement || !read.contains(&self.me) {
+            Some(read.id())
+        } else {
+            None
         };
-        let open = |(node, cursor): (&NodeId, &Option<Cursor>)| {
-            Some((node.clone(), pull(cursor.as_ref()?)))
-        };
-        self.sources.iter().filter_map(open).collect()
+        let mut pulls = Vec::new();
+        for (source, cursor) in &self.sources {
+            let Some(cursor) = cursor else {
+                continue;
+            };
+            let pull = Pull {
+                puller: self.me.clone(),
+                placement_id: self.current().id(),
+                read_placement_id,
+                down: down.clone(),
+                cursor: cursor.clone(),
+                digests: Vec::new(),
+            };
+            pulls.push((source.clone(), pull));
+        }
+        pulls
     }
 
-    /// The current attempt to copy, to be passed to [`pulled`](Rebalance::pulled).
+    /// Returns the id of the current attempt to copy keys. The caller passes it to
+    /// [`pulled`](Rebalance::pulled) after it has applied a page.
     pub fn attempt_id(&self) -> AttemptId {
         self.attempt_id
     }
 
-    /// A page from `source` was applied. `next` is where the next one starts.
+    /// Records that a page from `source` has been applied. `next` is the start of the next page, or None if
+    /// this was the last page.
     pub fn pulled(&mut self, attempt_id: AttemptId, source: &NodeId, next: Option<Cursor>) {
+        // The transfer may have restarted while the page was in flight. Accepting the old cursor would
+        // skip keys that the new attempt needs, or even mark the source as complete.
         if attempt_id == self.attempt_id && self.phase == Phase::Drained {
             self.sources.insert(source.clone(), next);
             self.changes += 1;
@@ -150,7 +183,8 @@ impl Rebalance {
         }
     }
 
-    /// The keys that this node owns together with another one.
+    /// Returns the keys that both this node and `other` replicate, or None if either node is not in the
+    /// current placement or the replication factor is unknown.
     pub fn shared_keys(&self, other: &NodeId) -> Option<SharedKeys> {
         let current = self.current();
         Some(SharedKeys {
@@ -160,26 +194,44 @@ impl Rebalance {
         })
     }
 
-    /// This node offers all that it holds.
+    /// Returns true if this node sends pullers every key that it holds for them, instead of only its share
+    /// of the keys that move.
     pub fn offers_all(&self) -> bool {
         self.offers_all
     }
 
-    /// What this node sends in reply to a pull. None while it cannot know.
+    /// Returns the filter that selects the keys to send in reply to `pull`, or None if this node is not
+    /// ready to send.
     pub fn transfer_filter(&self, pull: &Pull) -> Option<TransferFilter> {
-        let is_drained = self.phase >= Phase::Drained && self.current().id() == pull.placement_id;
-        let may_be_old = self.reconfirmed_by.is_some() || self.is_taken_for_gone;
-        if !is_drained || may_be_old || (self.read.is_none() && !self.offers_all) {
+        // Until this node has drained in the puller's placement, it may have writes in progress that would
+        // neither be in the page nor be replicated to the puller.
+        if self.phase < Phase::Drained || self.current().id() != pull.placement_id {
             return None;
         }
-        let shared = pull.read_placement_id.and_then(|id| self.placement(id));
-        let before = shared.filter(|_| !self.offers_all);
+        // If the other members may have continued without this node, its keys may be stale.
+        if self.reconfirmed_by.is_some() || self.is_considered_gone {
+            return None;
+        }
+        // Without a placement list, this node cannot tell which keys it is responsible for.
+        if self.read_placement.is_none() && !self.offers_all {
+            return None;
+        }
+        let mut source_view = None;
+        if !self.offers_all
+            && let Some(previous) = pull.read_placement_id.and_then(|id| self.placement(id))
+        {
+            source_view = Some(SourceView::new(
+                previous,
+                &self.me,
+                &pull.puller,
+                &pull.down,
+            ));
+        }
         Some(TransferFilter {
             replicas: self.replicas?,
             current: self.current().clone(),
             puller: self.current().index_of(&pull.puller)?,
-            source_view: before
-                .map(|before| SourceView::new(before, &self.me, &pull.puller, &pull.down)),
+            source_view,
         })
     }
 }
@@ -193,7 +245,7 @@ mod tests {
         NodeId::new(Location::new("127.0.0.1", port).unwrap(), 1)
     }
 
-    /// What `source` sends `puller` when the last of five nodes joins.
+    /// Returns the filter that `source` applies for `puller` when a fifth node joins four nodes.
     pub(super) fn filter(source: u16, puller: u16) -> TransferFilter {
         let before = Arc::new(Placement::new((1..5).map(node)));
         let current = Arc::new(Placement::new((1..6).map(node)));

@@ -1,3 +1,5 @@
+//! Tests of the rules for restoring a cluster from its data directories.
+
 use std::collections::BTreeSet;
 
 use super::*;
@@ -8,7 +10,7 @@ fn node(port: u16, generation: i64) -> NodeId {
     NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)
 }
 
-/// What a node of that process has saved of a placement of these.
+/// Returns the state that `process` would have saved for a placement with the given members.
 fn saved(process: &NodeId, placement: &[&NodeId], switch_number: u64) -> Saved {
     Saved {
         processes: vec![process.clone()],
@@ -17,7 +19,7 @@ fn saved(process: &NodeId, placement: &[&NodeId], switch_number: u64) -> Saved {
     }
 }
 
-/// A node that starts again with this, when these are members.
+/// Returns a node that has restarted with the given saved state and sees the given live members.
 fn started(me: &NodeId, live: &[&NodeId], saved: Option<Saved>) -> Rebalance {
     let mut rebalance = Rebalance::new(me.clone(), Some(3));
     rebalance.use_storage(saved.unwrap_or_default(), Used::default());
@@ -31,7 +33,7 @@ fn started(me: &NodeId, live: &[&NodeId], saved: Option<Saved>) -> Rebalance {
     rebalance
 }
 
-/// One takes over the status of the other, and does what its caller has to do.
+/// Gives `asker` the status of `asked`, and then simulates the reloads, pulls and saves that follow from it.
 fn ask(asker: &mut Rebalance, asked: &Rebalance) {
     let (asked_at, status) = (asker.isolations(), asked.status_for(&asker.me));
     asker.on_status(Some(asked_at), status, asked.history());
@@ -69,7 +71,7 @@ fn more_than_half_of_the_newest_placement_restore_it_and_others_offer_nothing() 
     let [one, two, three] = [node(1, 1), node(2, 1), node(3, 1)];
     let [one_again, two_again, three_again] = [node(1, 2), node(2, 2), node(3, 2)];
     let live = [&one_again, &two_again, &three_again];
-    // The third one was away when the two others went on.
+    // The third node was absent when the other two switched to the newest placement.
     let newest = [&one, &two];
     let mut first = started(&one_again, &live, Some(saved(&one, &newest, 2)));
     let mut away = started(
@@ -87,9 +89,12 @@ fn more_than_half_of_the_newest_placement_restore_it_and_others_offer_nothing() 
         ask(&mut first, &away);
         ask(&mut second, &first);
         ask(&mut second, &away);
-        let had_read = away.read.is_some();
+        let had_read = away.read_placement.is_some();
         ask(&mut away, &first);
-        assert!(had_read || !away.offers_all(), "what it has may be old");
+        assert!(
+            had_read || !away.offers_all(),
+            "the absent node must not offer its stale keys"
+        );
         ask(&mut away, &second);
     }
     for rebalance in [&first, &second, &away] {
@@ -137,7 +142,7 @@ fn a_node_without_confirmations_does_not_forget_the_others() {
 fn what_was_saved_after_the_placement_that_was_restored_is_offered() {
     let [one, two, three] = [node(1, 10), node(2, 10), node(3, 10)];
     let [one_again, two_again, three_again] = [node(1, 20), node(2, 21), node(3, 21)];
-    // The second and the third one went on without the first, which starts first.
+    // The second and third nodes continued without the first node, but the first node restarts before them.
     let mut first = started(&one_again, &[&one_again], Some(saved(&one, &[&one], 5)));
     let live = [&one_again, &two_again];
     first.update_members(MemberSnapshot {
@@ -153,7 +158,7 @@ fn what_was_saved_after_the_placement_that_was_restored_is_offered() {
         let is_all = matches!(second.must_reload(), Some(Reload::All));
         assert_eq!((is_all, second.offers_all()), (is_offered, is_offered));
     }
-    // It has been a member since, and has died again.
+    // This directory was saved by a member of the restored cluster, which then crashed again.
     let since = saved(&two_again, &[&one_again, &two_again, &three_again], 9);
     let mut returned = started(&node(2, 30), &live, Some(since));
     let (asked_at, status) = (returned.isolations(), first.status_for(&returned.me));
