@@ -1,4 +1,4 @@
-//! `Placement`: which processes hold which keys.
+//! `Placement`: determines which processes are the replicas of each key.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,21 +12,21 @@ use crate::hash_ring::{HashRing, point};
 use crate::location::Location;
 use crate::membership::{Member, Tags};
 
-/// The most bytes of a key shown in a log line.
+/// The maximum number of bytes of a key that a log line shows.
 const MAX_SHOWN: usize = 100;
 
-/// A key with its point on the ring, which is computed once for a call. Keys are ordered by
-/// their points, those of one point by their bytes.
+/// A key together with its point on the ring, so that a request hashes the key only once. Keys are ordered
+/// by their points, and keys with the same point are ordered by their bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key<'a> {
-    /// Its point on the ring.
+    /// The key's point on the ring.
     pub point: u32,
     /// The key's bytes.
     pub bytes: &'a [u8],
 }
 
 impl<'a> Key<'a> {
-    /// The key of these bytes.
+    /// Creates a key from its bytes and computes its point on the ring.
     pub fn new(bytes: &'a [u8]) -> Key<'a> {
         Key {
             bytes,
@@ -36,7 +36,7 @@ impl<'a> Key<'a> {
 }
 
 impl fmt::Display for Key<'_> {
-    /// The start of the key, escaped so that it fits a log line.
+    /// Writes the beginning of the key, escaped so that it is safe to include in a log line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = &self.bytes[..self.bytes.len().min(MAX_SHOWN)];
         let is_cut = shown.len() < self.bytes.len();
@@ -46,23 +46,23 @@ impl fmt::Display for Key<'_> {
     }
 }
 
-/// A process that holds keys: a location, and the generation of the process there.
+/// Identifies a process that holds keys, by its location and its generation.
 ///
-/// A process that restarts is another one, since it has lost what it held. So is a process
-/// that returns after being declared down, since it has missed writes.
+/// A node that restarts gets a new id, because it has lost the keys that it held in memory. A node that
+/// returns after being declared down also gets a new id, because it has missed writes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId {
-    /// Where it is reached.
+    /// The address at which the process can be reached.
     pub location: Location,
-    /// The incarnation with which it became a member.
+    /// The incarnation number with which the process became a member.
     pub generation: i64,
-    /// Where it stands, if it says so ([`zone_of`]): the same for all its life. Copies of a key go to
-    /// distinct zones.
+    /// The number of the process's zone, if it has declared one (see [`zone_of`]). The zone never changes
+    /// while the process runs. The replicas of a key are placed in different zones where possible.
     pub zone: Option<u32>,
 }
 
 impl NodeId {
-    /// The process of that generation at `location`, without a zone.
+    /// Creates the id of a process that has no zone.
     pub fn new(location: Location, generation: i64) -> NodeId {
         NodeId {
             location,
@@ -71,20 +71,21 @@ impl NodeId {
         }
     }
 
-    /// Identifies the process in the versions that it assigns. Two writers of a network are
-    /// unlikely to share an id.
+    /// Returns the short id that this process embeds in the versions that it assigns. Two processes in a
+    /// cluster are unlikely to have the same writer id.
     pub fn writer_id(&self) -> u16 {
         (digest(self) >> 48) as u16
     }
 }
 
 impl fmt::Display for NodeId {
-    /// `location@generation` or `location@generation@zone`, the zone with eight hexadecimal digits.
+    /// Writes `location@generation`, followed by `@zone` in eight hexadecimal digits if there is a zone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.location, self.generation)?;
-        self.zone
-            .iter()
-            .try_for_each(|zone| write!(f, "@{zone:08x}"))
+        if let Some(zone) = self.zone {
+            write!(f, "@{zone:08x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -97,35 +98,36 @@ impl From<&Member> for NodeId {
     }
 }
 
-/// The members that hold keys at one time, and their ring. Immutable.
+/// An immutable set of members and their hash ring, which together determine the replicas of every key.
 ///
-/// The owners of a key are the first nodes of its preference list: on the ring, in the order in which
-/// they are met from the key on. Where nodes have zones, the list begins with the first node of each
-/// zone, and the others follow; so the primary is the first one on the ring in any case. A node without
-/// a zone is one of its own.
+/// The replicas (or "owners") of a key are the first nodes of the key's *preference list*. Without zones,
+/// that list contains the nodes in the order in which they appear on the ring, starting at the key's point.
+/// With zones, the first node of each zone moves to the front of the list, and the remaining nodes follow.
+/// Either way, the primary is the first node on the ring. A node without a zone counts as a zone of its own.
 #[derive(Debug, Clone)]
 pub struct Placement {
     id: u64,
-    /// Sorted by location, as on the ring. `owners` refers to them by index.
+    /// The members, sorted by location like the nodes of the ring. `owners` refers to them by index.
     members: Vec<NodeId>,
     ring: HashRing<Location>,
-    /// How many zones there are. None if no member has one.
+    /// The number of distinct zones. None if no member has a zone.
     zones: Option<usize>,
-    /// The owners of each arc. Computed when they are first needed.
+    /// A cache of the replicas of each arc of the ring, which is filled on first use.
     owners: OnceLock<Owners>,
 }
 
-/// The indexes of the first owners of the keys on each arc of the ring.
+/// A table of the replicas of each arc of the ring. All keys on an arc have the same replicas.
 #[derive(Debug, Clone)]
 struct Owners {
-    /// Owners of each arc.
+    /// The number of replicas stored for each arc.
     per_arc: usize,
-    /// Those of one arc after those of another.
+    /// The member indexes of the replicas, with `per_arc` consecutive entries for each arc.
     indexes: Vec<u16>,
 }
 
 impl Placement {
-    /// The placement of these members. Of two processes at one location the last one counts.
+    /// Creates the placement of the given members. If two processes have the same location, the last one
+    /// wins.
     pub fn new(members: impl IntoIterator<Item = NodeId>) -> Placement {
         let by_location = members
             .into_iter()
@@ -143,67 +145,70 @@ impl Placement {
         }
     }
 
-    /// Equal on all nodes that know the same members: the sum, over the members, of the first
-    /// eight bytes of the md5 of `location@generation`, with `@zone` behind it if there is one.
+    /// Returns the placement's id, which is the same on all nodes that know the same members.
+    ///
+    /// The id is the wrapping sum of one digest per member. A member's digest is the first eight bytes of the
+    /// MD5 hash of `location@generation`, or of `location@generation@zone` if the member has a zone.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The members, sorted by location.
+    /// Returns the members, sorted by location.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &NodeId> {
         self.members.iter()
     }
 
-    /// Is this process a member?
+    /// Returns true if the process is a member. Both its location and its generation must match.
     pub fn contains(&self, node: &NodeId) -> bool {
         self.index_of(node).is_some()
     }
 
-    /// Are there no members?
+    /// Returns true if the placement has no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// The primary of `key`: its first owner. None in an empty placement.
+    /// Returns the primary of `key`, which is its first replica, or None if the placement is empty.
     pub fn primary(&self, key: Key<'_>) -> Option<&NodeId> {
         self.member_at(self.primary_location(key)?)
     }
 
-    /// The location of the primary of `key`. None in an empty placement.
+    /// Returns the location of the primary of `key`, or None if the placement is empty.
     pub fn primary_location(&self, key: Key<'_>) -> Option<&Location> {
         self.ring.owner_at(key.point)
     }
 
-    /// The member at that location.
+    /// Returns the member at `location`, if there is one.
     pub fn member_at(&self, location: &Location) -> Option<&NodeId> {
         Some(&self.members[self.find(location)?])
     }
 
-    /// Is this process the primary of `key`?
+    /// Returns true if the process is the primary of `key`.
     pub fn is_primary(&self, node: &NodeId, key: Key<'_>) -> bool {
         self.primary_location(key) == Some(&node.location) && self.contains(node)
     }
 
-    /// The owners of `key` when there are `replicas` copies, its primary first.
+    /// Returns the replicas of `key`, starting with the primary. `replicas` is the replication factor.
     pub fn owners(&self, key: Key<'_>, replicas: usize) -> impl Iterator<Item = &NodeId> {
         let indexes = self.owner_indexes(key, replicas);
         (0..indexes.len()).map(move |nth| &self.members[usize::from(indexes[nth])])
     }
 
-    /// Is this process an owner of `key` when there are `replicas` copies?
+    /// Returns true if the process is a replica of `key`. `replicas` is the replication factor.
     pub fn owns(&self, node: &NodeId, key: Key<'_>, replicas: usize) -> bool {
         self.index_of(node)
             .is_some_and(|index| self.owner_indexes(key, replicas).contains(&index))
     }
 
-    /// The index of this process among the sorted members.
+    /// Returns the index of the process among the sorted members, or None if it is not a member.
     pub fn index_of(&self, node: &NodeId) -> Option<u16> {
         let index = self.find(&node.location)?;
         (self.members[index].generation == node.generation).then_some(index as u16)
     }
 
-    /// The indexes of the owners of `key` when there are `replicas` copies, its primary
-    /// first. Cheaper than [`owners`](Placement::owners) when there are many keys.
+    /// Returns the member indexes of the replicas of `key`, starting with the primary. Comparing indexes is
+    /// cheaper than comparing the results of [`owners`](Placement::owners), which matters in a scan of many
+    /// keys.
     pub fn owner_indexes(&self, key: Key<'_>, replicas: usize) -> Cow<'_, [u16]> {
         let per_arc = replicas.min(self.members.len());
         let arc = self.ring.arc_at(key.point);
@@ -213,6 +218,8 @@ impl Placement {
                 .flat_map(|arc| self.indexes_on(arc, per_arc))
                 .collect(),
         });
+        // The cache was built for the replication factor of the first call. It can also serve a smaller
+        // factor, but a larger factor needs a walk along the ring.
         let first = arc * owners.per_arc;
         match owners.indexes.get(first..first + per_arc) {
             Some(indexes) if per_arc <= owners.per_arc => Cow::Borrowed(indexes),
@@ -220,61 +227,69 @@ impl Placement {
         }
     }
 
-    /// The points in the range, except its first one, at which the owners of keys can change.
+    /// Returns the points in the range at which a new arc starts, so that the replicas may change. The first
+    /// point of the range is never included.
     pub fn arc_starts(&self, points: RangeInclusive<u32>) -> impl Iterator<Item = u32> {
         self.ring.arc_starts(points)
     }
 
-    /// The first indexes of the preference list of an arc: always the start of a longer one.
+    /// Returns the member indexes of the first `count` nodes of an arc's preference list. The result for a
+    /// smaller count is always a prefix of the result for a larger count.
     fn indexes_on(&self, arc: usize, count: usize) -> Vec<u16> {
-        let met = self.ring.preference_list_on(arc);
-        let met = met.filter_map(|location| Some(self.find(location)? as u16));
+        let locations = self.ring.preference_list_on(arc);
+        let ring_order = locations.filter_map(|location| Some(self.find(location)? as u16));
         let Some(zones) = self.zones else {
-            return met.take(count).collect();
+            return ring_order.take(count).collect();
         };
         let zone = |index: u16| self.members[usize::from(index)].zone;
-        let (mut first, mut others): (Vec<u16>, Vec<u16>) = (Vec::new(), Vec::new());
-        for index in met {
-            let is_met = |known: &u16| zone(*known) == zone(index);
-            match zone(index).is_some() && first.iter().any(is_met) {
-                true => others.push(index),
-                false => first.push(index),
+        let (mut preferred, mut others): (Vec<u16>, Vec<u16>) = (Vec::new(), Vec::new());
+        for index in ring_order {
+            let is_same_zone = |chosen: &u16| zone(*chosen) == zone(index);
+            if zone(index).is_some() && preferred.iter().any(is_same_zone) {
+                others.push(index);
+            } else {
+                preferred.push(index);
             }
-            if first.len() == count.min(zones) && first.len() + others.len() >= count {
+            // Having `count` nodes is not enough to stop, because a node further along the ring may be in
+            // a zone that has no replica yet.
+            if preferred.len() == count.min(zones) && preferred.len() + others.len() >= count {
                 break;
             }
         }
-        first.extend(others);
-        first.truncate(count);
-        first
+        preferred.extend(others);
+        preferred.truncate(count);
+        preferred
     }
 
+    /// Returns the index of the member at `location`, whatever its generation.
     fn find(&self, location: &Location) -> Option<usize> {
         let by_location = |node: &NodeId| node.location.cmp(location);
         self.members.binary_search_by(by_location).ok()
     }
 }
 
-/// The number of the zone in which a member with these tags is: the point of its name. Two zones that
-/// share a number, one pair of four thousand million, count as one.
+/// Returns the number of the zone that a member's tags name, which is a 32-bit hash of the zone's name. Two
+/// zones whose names have the same hash count as one zone. The chance of that is one in four billion.
 pub fn zone_of(tags: &Tags) -> Option<u32> {
     tags.zone().map(|zone| point(zone.as_bytes()))
 }
 
-/// How many zones nodes with these are in, where one without a zone is in one of its own. None if no
-/// node has a zone.
+/// Counts the distinct zones of a set of nodes, given the zone of each node. A node without a zone counts as
+/// a zone of its own. Returns None if no node has a zone.
 pub fn zones(nodes: impl Iterator<Item = Option<u32>>) -> Option<usize> {
-    let (named, unnamed): (BTreeSet<_>, usize) = nodes.fold(Default::default(), |mut sum, zone| {
-        match zone {
-            Some(zone) => _ = sum.0.insert(zone),
-            None => sum.1 += 1,
+    let mut named = BTreeSet::new();
+    let mut unnamed = 0;
+    for zone in nodes {
+        if let Some(zone) = zone {
+            named.insert(zone);
+        } else {
+            unnamed += 1;
         }
-        sum
-    });
+    }
     (!named.is_empty()).then_some(named.len() + unnamed)
 }
 
-/// The first eight bytes of the md5 of `location@generation` or `location@generation@zone`.
+/// Returns the first eight bytes of the MD5 hash of `location@generation` or `location@generation@zone`.
 fn digest(node: &NodeId) -> u64 {
     Md5::digest(node.to_string())
         .iter()

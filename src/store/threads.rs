@@ -1,4 +1,4 @@
-//! The threads of a store, and what each asks of the parts until the store stops.
+//! The background threads of a store, and the loops that they run until the store stops.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::table::Cursor;
 use crate::error::Error;
 use crate::sys::{Mutex, thread};
 
-/// The pause of the mover when everything is settled.
+/// How long the mover thread waits for a change when the cluster is settled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The pause between two parts of the search for expired values, each of which takes some milliseconds.
+/// The pause between two steps of the scan for expired values. Each step takes a few milliseconds.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a thread of a store does until the store stops.
+/// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
 
 const THREADS: [(&str, Run); 8] = [
@@ -40,12 +40,12 @@ const THREADS: [(&str, Run); 8] = [
     ("confirmations", |store| store.confirmations.run()),
 ];
 
-/// The running threads. The lock is held to add or to take them.
+/// The handles of the running threads. The lock is only held to add a handle or to take them all.
 #[derive(Default)]
 pub(super) struct Threads(Mutex<Vec<thread::JoinHandle<()>>>);
 
 impl Threads {
-    /// Starts all. The store fails if one cannot be started.
+    /// Starts all background threads. If a thread cannot be started, the store fails.
     pub fn start(&self, store: &Arc<Store>) {
         for (name, run) in THREADS {
             let shared = store.clone();
@@ -57,24 +57,26 @@ impl Threads {
         }
     }
 
-    /// Waits for their end. The store has stopped.
+    /// Waits for all threads to exit. The store must already have been stopped.
     pub fn join(&self) {
         let threads = std::mem::take(&mut *self.0.lock());
         for thread in threads {
             if thread.join().is_err() {
-                warn!("a thread of the store has panicked");
+                warn!("a background thread of the store has panicked");
             }
         }
     }
 }
 
-/// Takes the steps of a rebalance that need the disk or other nodes, and sweeps when all is settled.
+/// Runs the mover thread. During a rebalance it saves state, reloads keys from disk and copies keys from
+/// other nodes. Once the cluster is settled, it sweeps the table.
 fn move_keys(store: &Store) {
     let view = &store.view;
-    let (mut last_sweep, mut told) = (LastSweep::default(), Vec::new());
+    let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
     while !view.is_stopped() {
+        // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
-        store.guard.tell_missing(&mut told);
+        store.guard.tell_missing(&mut reported_missing);
         store.guard.remember_members(&view.routing());
         if store.restart.recover_step() {
             continue;
@@ -85,7 +87,8 @@ fn move_keys(store: &Store) {
         if is_settled {
             store.puller.log_received();
             store.restart.save_use();
-            // A node without a directory, which copied from others with one.
+            // A node without a data directory needs this too, because it may have copied recovered write
+            // results from nodes that have one.
             store.dedup.confirm_recovered_writes();
             if !store.sweeper.sweep_if_due(&mut last_sweep) {
                 view.wait_for_change(changes, IDLE_INTERVAL);
@@ -99,18 +102,26 @@ fn move_keys(store: &Store) {
     }
 }
 
-/// Deletes expired values that nobody reads. Also asks whether full disks have room again.
+/// Runs the expiry thread, which deletes expired values even if no client reads them. It also checks whether
+/// nodes with a full disk have free space again.
 fn expire_values(store: &Store) {
     let mut cursor = Cursor::default();
     while !store.view.is_stopped() {
-        let next = store.expiry.expire_part(&cursor);
-        let next = next.inspect_err(|why| debug!("{why}"));
-        cursor = next.ok().flatten().unwrap_or_default();
+        // After the end of the table, or after an error, the scan starts again from the beginning.
+        cursor = match store.expiry.expire_part(&cursor) {
+            Ok(next) => next.unwrap_or_default(),
+            Err(why) => {
+                debug!("could not delete expired values: {why}");
+                Cursor::default()
+            }
+        };
         store.coordinator.full_disks.refresh(&store.peers);
         store.view.rest(EXPIRY_PAUSE);
     }
 }
 
+/// Runs the legacy thread, which keeps legacy nodes up to date and executes the one-way puts that are
+/// waiting.
 fn keep_legacy_nodes_in_step(store: &Store) {
     let (mut checker, mut executed) = (Checker::default(), None);
     while !store.view.is_stopped() {

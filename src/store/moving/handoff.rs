@@ -1,4 +1,4 @@
-//! The handoff: a leaving node serves until the others have what they need of it.
+//! The handoff: a leaving node keeps serving until the remaining members have copied the keys that they need.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,38 +19,38 @@ use crate::store::rebalance::Phase;
 use crate::store::storage::Storage;
 use crate::sys::Instant;
 
-/// The longest that a leaving node waits while no node takes anything: a member that never
-/// continues must not keep it for ever. Ten minutes.
+/// How long a leaving node waits while no member copies any key from it. Without this limit, a stuck member
+/// would prevent the node from ever exiting.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a leaving node whose successors have died waits for another member: one may have
-/// joined that only the dead knew.
+/// How long a leaving node waits for another member to appear after all its successors have died. A new
+/// member may have joined that only the dead nodes knew about.
 const LAST_NODE_GRACE: Duration = Duration::from_secs(3);
 
-/// How long a leaving node waits that has stopped in a split: it can hand nothing over.
+/// How long a leaving node waits after it has lost its quorum. It cannot hand over any keys without a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time between two log lines about the progress.
+/// The interval between log lines that report the progress of the handoff.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The handoff of a node that has left the ring.
+/// The state of the handoff of a node that has left the ring.
 struct Handoff<'a> {
     view: &'a View,
     storage: &'a Storage,
     legacy: &'a LegacyNodes,
     source: &'a PageSource,
-    /// Keys that the node held when it left.
+    /// The number of keys that this node held when it left.
     keys: usize,
-    /// No other node held them.
-    has_only_copies: bool,
-    /// The members that were to take over.
+    /// Whether this node was the only replica of its keys.
+    is_only_replica: bool,
+    /// The members that remained when this node left, and that are expected to take over its keys.
     successors: Arc<Placement>,
-    /// Since when there has been no other member.
+    /// The time since which there has been no other member. None while there is another member.
     alone_since: Option<Instant>,
 }
 
-/// Waits until this node, which has left the ring, is not needed any more. Logs the progress. Blocks as
-/// long as that takes.
+/// Blocks until the cluster does not need this node any more, or until the handoff fails, and logs the
+/// progress. The node must already have left the ring.
 pub(crate) fn wait_for_handoff(
     view: &View,
     storage: &Storage,
@@ -69,24 +69,29 @@ pub(crate) fn wait_for_handoff(
         source,
         keys: storage.table.keys(),
         successors: view.rebalance().current().clone(),
-        has_only_copies: was_alone || routing.replicas() == Some(1),
+        is_only_replica: was_alone || routing.replicas() == Some(1),
         alone_since: None,
     };
     handoff.wait();
 }
 
 impl Handoff<'_> {
+    /// Waits until the handoff completes or fails, and logs the result.
     fn wait(mut self) {
         let (mut logged_at, mut quorum_at) = (Instant::now(), Instant::now());
-        // Drawn to stderr, if that is a terminal. Otherwise the log has lines.
+        // The progress bar is only drawn if stderr is a terminal. Otherwise the progress is logged.
         let bar = ProgressBar::new(self.keys as u64);
         let (mut sent, mut sent_at) = (0, Instant::now());
         while !self.is_over() {
             if self.view.is_stopped() {
                 return;
             }
+            // While the cluster waits to be restored, no member copies keys, so waiting would be pointless.
+            // The keys stay in this node's data directory.
             if !self.view.routing().missing().is_empty() {
-                return info!("no handoff: the network has not been restored from its disks yet");
+                return info!(
+                    "skipping the handoff, because the cluster is still waiting to be restored from disk"
+                );
             }
             if self.is_last_node() {
                 return self.finish_as_last_node();
@@ -98,10 +103,10 @@ impl Handoff<'_> {
             if self.view.agreement.awaited().is_empty() {
                 quorum_at = Instant::now();
             } else if quorum_at.elapsed() > QUORUM_TIMEOUT {
-                return self.give_up("this node does not reach more than half of the members");
+                return self.give_up("this node cannot reach a majority of the members");
             }
             if sent_at.elapsed() > HANDOFF_TIMEOUT {
-                return self.give_up("the others have taken nothing for ten minutes");
+                return self.give_up("no member has copied a key from this node for ten minutes");
             }
             self.view
                 .wait_for_change(self.view.changes(), POLL_INTERVAL);
@@ -112,38 +117,44 @@ impl Handoff<'_> {
             }
         }
         bar.finish_and_clear();
+        // The wait also ends when the members have switched without this node. They may then lack its
+        // keys, so the handoff must not be reported as complete.
         if self.keys > 0 && self.view.rebalance().was_left_out() {
-            return self.give_up("the others have gone on without this node");
+            return self.give_up("the other members have continued without this node");
         }
         match self.source.sent.load(Relaxed) {
-            0 => info!("handoff complete: the others have all keys already"),
+            0 => info!("handoff complete: the other members already have all keys"),
             sent => info!("handoff complete: {}", counted(sent, "key")),
         }
     }
 
-    /// Ends a handoff that is not complete. That is an error if no other node has copies.
+    /// Abandons an incomplete handoff. The store fails with an error if this node was the only replica of
+    /// its keys. Otherwise it only logs a warning.
     fn give_up(&self, why: &str) {
         let keys = counted(self.keys, "key");
         let text = format!("the handoff of {keys} is not complete: {why}");
-        if self.keys > 0 && self.has_only_copies {
+        if self.keys > 0 && self.is_only_replica {
             self.view.fail(Error::Data(text));
         } else {
             warn!("{text}");
         }
     }
 
-    /// Have the others all that they need, and are there no puts left to execute?
+    /// Returns true if the cluster does not need this node any more. Normally that is the case once the
+    /// rebalance allows the node to exit and no one-way puts are waiting to be executed.
     fn is_over(&self) -> bool {
         let has_puts = self.legacy.waiting_puts.lock().len() > 0;
+        // Under consensus, a node need not wait if it is not a member and the members do not need its keys.
         let is_spare = self
             .view
             .agreement
             .standing()
-            .is_some_and(|it| !it.is_needed);
+            .is_some_and(|status| !status.is_needed);
         is_spare || (self.view.rebalance().may_exit() && !has_puts)
     }
 
-    /// Is there no other member, and none to wait for, and no write in progress?
+    /// Returns true if this node has no writes in progress, no other member remains, and there is no reason
+    /// to expect another member to appear.
     fn is_last_node(&mut self) -> bool {
         if self.view.rebalance().phase() < Phase::Drained {
             return false;
@@ -159,6 +170,7 @@ impl Handoff<'_> {
         !have_died || alone_for >= LAST_NODE_GRACE
     }
 
+    /// Ends the handoff when no other store node remains. The keys go to legacy nodes if there are any.
     fn finish_as_last_node(&self) {
         if self.view.node.has_legacy() {
             match self.legacy.hand_over_to_legacy() {
@@ -167,11 +179,14 @@ impl Handoff<'_> {
             }
         } else if self.keys > 0 {
             let keys = counted(self.keys, "key");
-            let ends = match self.storage.disk().is_durable() {
-                true => "its data directory keeps",
-                false => "lost with it:",
-            };
-            warn!("this was the last node of its network; {ends} {keys}");
+            if self.storage.disk().is_durable() {
+                warn!("this was the last node of its cluster; its data directory keeps {keys}");
+            } else {
+                warn!(
+                    "this was the last node of its cluster and it has no data directory, so the cluster \
+                     has lost {keys}"
+                );
+            }
         }
     }
 }

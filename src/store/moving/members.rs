@@ -1,4 +1,4 @@
-//! `Members`: tells the rebalance who takes part, as gossip or the consensus knows it.
+//! `Members`: passes the current members to the rebalance, from either gossip or consensus.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
 
-/// Brings changes of the members into the rebalance. Shared by threads.
+/// Applies membership changes to the rebalance. Threads share one instance.
 pub(crate) struct Members {
     view: Arc<View>,
     peers: Arc<Peers>,
@@ -41,30 +41,33 @@ impl Members {
         })
     }
 
-    /// Takes over the members from the consensus or, without one, from gossip.
-    /// Called by the node's and the store's own threads: it may compute a ring.
+    /// Updates the rebalance with the members that consensus has chosen or, without consensus, with the
+    /// members that gossip reports. This may compute a new ring, so only background threads call it.
     pub fn update_rebalance(&self) {
+        // The revision is read before the members, so that a change in between is picked up by the next call.
         let revision = self.view.node.revision();
         if self.view.routing().stops_on_split() {
+            // A process behind a firewall must not be mistaken for a process that has exited.
             self.view.node.require_proof();
         }
         self.confirmations.update_quorum();
         let mut rebalance = self.view.rebalance();
-        let is_news = self.view.members_revision() != revision;
-        let mut dropped = Vec::new();
-        if let Some(standing) = self.view.agreement.standing() {
-            let (authority, members) = by_consensus(&standing);
-            dropped = rebalance.peers();
+        let has_changed = self.view.members_revision() != revision;
+        let mut removed = Vec::new();
+        if let Some(lease_status) = self.view.agreement.standing() {
+            let (authority, members) = by_consensus(&lease_status);
+            removed = rebalance.peers();
             rebalance.follow(authority, members);
-            dropped.retain(|node| rebalance.is_gone(node));
+            removed.retain(|node| rebalance.is_gone(node));
         } else {
-            self.follow_gossip(&mut rebalance, is_news);
+            self.follow_gossip(&mut rebalance, has_changed);
         }
+        // Releasing the lock publishes the new snapshot, which must happen before the revision is recorded.
         drop(rebalance);
-        dropped
-            .iter()
-            .for_each(|node| self.peers.close_connections(&node.location));
-        if is_news {
+        for node in &removed {
+            self.peers.close_connections(&node.location);
+        }
+        if has_changed {
             self.confirmations.update_quorum();
             self.view.set_members_revision(revision);
         }
@@ -73,17 +76,19 @@ impl Members {
         self.losses.update(&self.view.node, &routing);
     }
 
-    /// Stops serving after an isolation, and takes the members from gossip if it has news.
-    fn follow_gossip(&self, rebalance: &mut Rebalance, is_news: bool) {
+    /// Stops serving if this node has been isolated, and applies the members from gossip if they have
+    /// changed.
+    fn follow_gossip(&self, rebalance: &mut Rebalance, has_changed: bool) {
         let has_contact = self.view.node.has_contact();
         let isolations = self.view.node.isolations();
         if !has_contact || isolations != rebalance.isolations() {
             rebalance.on_isolation(isolations);
         }
-        if is_news || rebalance.is_agreed() {
+        if has_changed || rebalance.is_agreed() {
             let (authority, members) = by_gossip(&self.view.node);
             if rebalance.stops_on_split() {
-                // What was confirmed for the members before may not count for these.
+                // A quorum of the previous members may not be a quorum of the new members. The node must not
+                // serve or switch until the quorum has been computed again.
                 self.view.set_quorum_until(0);
                 rebalance.set_quorum(false);
             }
@@ -95,8 +100,11 @@ impl Members {
 impl Host for Members {
     fn sight(&self) -> Option<LocalView> {
         let routing = self.view.routing();
-        let sight = || sight(&self.view.node, &routing, self.view.is_current(&routing));
-        routing.stops_on_split().then(sight)
+        if !routing.stops_on_split() {
+            return None;
+        }
+        let may_act = self.view.is_current(&routing);
+        Some(local_view(&self.view.node, &routing, may_act))
     }
 
     fn on_change(&self) {
@@ -108,7 +116,7 @@ impl Host for Members {
     }
 }
 
-/// The processes that take part, as gossip knows them.
+/// Returns the members as gossip reports them.
 fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     let snapshot = node.snapshot();
     let members = MemberSnapshot {
@@ -124,34 +132,36 @@ fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     )
 }
 
-/// The processes that take part, as the members have agreed. A process without a seat knows only itself.
-fn by_consensus(standing: &LeaseStatus) -> (Authority, MemberSnapshot) {
+/// Returns the members that consensus has chosen. A process that is not a voting member sees only itself.
+fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
     let LeaseStatus {
         me, configuration, ..
-    } = standing;
+    } = lease_status;
     let is_member = configuration.contains(me);
     let leaving = configuration
         .seats
         .iter()
-        .filter(|seat| is_member && seat.is_leaving && seat.node != *me);
+        .filter(|member| is_member && member.is_leaving && member.node != *me);
     let members = MemberSnapshot {
         me: me.clone(),
-        live: match is_member {
-            true => configuration.placement(),
-            false => BTreeSet::from([me.clone()]),
+        live: if is_member {
+            configuration.placement()
+        } else {
+            BTreeSet::from([me.clone()])
         },
-        leaving: leaving.map(|seat| seat.node.clone()).collect(),
+        leaving: leaving.map(|member| member.node.clone()).collect(),
     };
     let absent = configuration
         .absent
         .iter()
-        .map(|seat| seat.node.location.clone())
+        .map(|member| member.node.location.clone())
         .collect();
     (Authority::Consensus { is_member, absent }, members)
 }
 
-/// What the consensus is told of gossip and of a store with that snapshot, which `may_act` by it or not.
-fn sight(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
+/// Summarizes the state of gossip and of the store for the consensus module. `may_act` says whether this node
+/// is currently allowed to act on the `routing` snapshot.
+fn local_view(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
     let snapshot = node.snapshot();
     let placement = || routing.current().members().cloned().collect();
     LocalView {
@@ -168,7 +178,8 @@ fn sight(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
     }
 }
 
-/// Is a decision due, because the placement has other nodes than the ring?
+/// Returns true if the members are chosen by consensus and differ from the live nodes that gossip reports,
+/// which means that consensus has yet to decide on a change.
 pub(crate) fn is_decision_due(node: &Node, routing: &Routing) -> bool {
     let placed = routing.current().members().map(|node| &node.location);
     routing.is_agreed() && !placed.eq(node.snapshot().live.iter().map(|member| &member.location))

@@ -1,10 +1,14 @@
-//! Moving keys: the calls that carry out what the [`rebalance`](super::rebalance) decides.
+//! Moves keys between nodes. The [`rebalance`](super::rebalance) module makes the decisions, and this module
+//! makes the calls that carry them out.
 //!
-//! When the [`members`] change, nodes tell each other how far they are ([`status_exchange`]). The [`puller`]
-//! of a new owner copies keys from each [`source`]. The [`sweeper`] of a former owner drops them when all
-//! nodes read by the new placement, and no earlier. A node that leaves waits for that in its [`handoff`].
+//! 1. [`members`] passes each membership change to the rebalance.
+//! 2. Nodes report their progress to each other in the [`status_exchange`].
+//! 3. The [`puller`] of each new replica copies keys from the [`source`] of each peer.
+//! 4. Once all nodes read by the new placement, the [`sweeper`] of each former replica drops the moved keys.
 //!
-//! Calls `copies` and the parts below it.
+//! A leaving node keeps serving until the other members have switched. That wait is its [`handoff`].
+//!
+//! This module depends on `replication` and on the layers below it.
 
 pub(super) mod handoff;
 pub(super) mod members;

@@ -1,7 +1,7 @@
-//! `Puller`: copies the keys that this node has come to own from the nodes that hold them.
+//! `Puller`: copies the keys of which this node has become a replica from the nodes that hold them.
 //!
-//! A node that has keys already, from its disk or from a split, sends digests of them. What the source has
-//! too need not travel.
+//! A node may already have many of the keys, from its data directory or from before a network partition. It
+//! then sends digests of its keys with each request, and the source skips the buckets whose digests match.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,16 +26,17 @@ use crate::store::table::bucket_of;
 use crate::store::wire::from_page;
 use crate::sys::{Instant, processor_time};
 
-/// The pause before a page is copied again for which the disk had no room.
+/// The pause before a page is requested again after the disk had no space for it.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 
-/// Sources that are called at the same time.
+/// The maximum number of sources that are called at the same time.
 const PARALLEL: usize = 8;
 
-/// Fewer bytes than these are copied without a comparison, which takes a call for each stripe.
+/// The minimum size of the local data, in bytes, for which digests are compared. A comparison takes one call
+/// per stripe, so it is faster to copy a small amount of data again.
 const MIN_COMPARED: usize = 32 * 1024;
 
-/// The receiving side of a move. Shared by threads.
+/// The receiving side of a key transfer. Threads share one instance.
 pub(crate) struct Puller {
     view: Arc<View>,
     peers: Arc<Peers>,
@@ -43,11 +44,12 @@ pub(crate) struct Puller {
     throttle: Arc<Throttle>,
     losses: Arc<PartitionLosses>,
     dedup: Arc<Deduplicator>,
-    /// Keys received in the current rebalance.
+    /// The number of keys received in the current rebalance.
     pub received: AtomicU64,
-    /// The source of the last page reported that its clients keep it busy.
+    /// Whether the source of the last page reported that it is busy serving clients.
     source_is_busy: AtomicBool,
-    /// Tests wait this long before each page, in milliseconds, to see a rebalance in progress.
+    /// A delay before each page, in milliseconds. Tests set it so that they can observe a rebalance in
+    /// progress.
     #[cfg(feature = "testing")]
     pub page_delay: AtomicU64,
 }
@@ -75,13 +77,16 @@ impl Puller {
         }
     }
 
-    /// Copies from each source until it has sent all or is not ready: from all in parallel, or
-    /// page by page while clients keep nodes busy.
+    /// Copies keys from each source until that source has sent everything or is not ready.
+    ///
+    /// The sources are normally called in parallel. While the nodes are busy serving clients, pages are
+    /// copied one at a time, with a pause after each page.
     pub fn pull_from(&self, sources: &[NodeId]) {
         let slowly = self.should_pull_slowly();
         let parallel = if slowly { 1 } else { PARALLEL };
         parallel_map(sources, parallel, |source| {
             let mut before = processor_time();
+            // If the load changes, this call returns, and the caller starts again at the appropriate speed.
             while self.should_pull_slowly() == slowly && self.pull_page(source) {
                 if slowly {
                     yield_to_clients(before);
@@ -91,7 +96,7 @@ impl Puller {
         });
     }
 
-    /// The rebalance is over.
+    /// Logs how many keys were received in the rebalance that has just ended, and resets the count.
     pub fn log_received(&self) {
         let received = self.received.swap(0, Relaxed);
         if received > 0 {
@@ -99,13 +104,15 @@ impl Puller {
         }
     }
 
-    /// Do clients keep this node or a source busy?
+    /// Returns true if this node or the source of the last page is busy serving clients.
     fn should_pull_slowly(&self) -> bool {
         self.source_is_busy.load(Relaxed) || self.throttle.is_busy(Instant::now())
     }
 
-    /// Copies one page. Is there another one to copy now?
+    /// Copies one page from `source`. Returns true if the page was applied, so that the caller can request
+    /// the next page at once.
     fn pull_page(&self, source: &NodeId) -> bool {
+        // The attempt id and the cursor are read under one lock, so that they belong to the same attempt.
         let (attempt_id, pull) = {
             let rebalance = self.view.rebalance();
             let mut pulls = rebalance.pulls().into_iter();
@@ -114,9 +121,12 @@ impl Puller {
                 pulls.find(|(node, _)| node == source),
             )
         };
-        let Some((_, mut pull)) = pull.filter(|_| !self.view.is_stopped()) else {
+        let Some((_, mut pull)) = pull else {
             return false;
         };
+        if self.view.is_stopped() {
+            return false;
+        }
         self.add_digests(source, &mut pull);
         #[cfg(feature = "testing")]
         crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
@@ -129,63 +139,81 @@ impl Puller {
             self.source_is_busy.store(is_busy, Relaxed);
         }
         match page.and_then(from_page) {
+            // The cursor does not advance, so the same page is requested again when there may be space.
             Ok(page) if !self.storage.has_room_for(&page) => {
                 self.view.rest(FULL_DISK_PAUSE);
                 false
             }
             Ok(page) => {
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
-                self.take_same(source, pull.cursor.stripe, &page.same);
-                let mut last = Receipt::default();
+                self.restore_matching_buckets(source, pull.cursor.stripe, &page.same);
+                let mut last_receipt = Receipt::default();
                 for (key, entry) in page.entries {
                     let key = Key::new(&key);
                     debug!("received {key}");
                     self.losses.compare(&self.storage.table, key, &entry);
                     self.dedup.on_missed(key, entry.version);
-                    last = self.storage.keep(key, entry).max(last);
+                    last_receipt = self.storage.keep(key, entry).max(last_receipt);
                 }
-                let is_last = page.next.is_none();
-                if !self.storage.disk().wait(last)
-                    || (is_last && !self.dedup.pull_writes(source, &pull))
-                {
+                // The page must be on disk before it counts as copied. Once this node is synced, the former
+                // replicas may drop the keys, and a power failure would then lose them.
+                if !self.storage.disk().wait(last_receipt) {
+                    return false;
+                }
+                // The results of recent writes must move with their keys. Otherwise this node would execute
+                // a client's retry a second time.
+                let is_last_page = page.next.is_none();
+                if is_last_page && !self.dedup.pull_writes(source, &pull) {
                     return false;
                 }
                 self.view.rebalance().pulled(attempt_id, source, page.next);
                 true
             }
             Err(e) => {
-                debug!("{} sends nothing yet: {e}", source.location);
+                debug!("could not copy keys from {} yet: {e}", source.location);
                 self.view.pause();
                 false
             }
         }
     }
 
-    /// Adds the digests of what this node has, if it has anything, to a pull from `source`.
+    /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth
+    /// comparing.
     fn add_digests(&self, source: &NodeId, pull: &mut Pull) {
         let recovered = self.storage.recovered.load_full();
         let (offers_all, shared) = {
             let rebalance = self.view.rebalance();
             (rebalance.offers_all(), rebalance.shared_keys(source))
         };
-        let held = recovered.or_else(|| offers_all.then(|| self.storage.table.clone()));
+        // Keys that were recovered from disk are compared if there are any. Otherwise, a node that has
+        // rejoined compares its live table.
+        let held = match recovered {
+            Some(recovered) => Some(recovered),
+            None if offers_all => Some(self.storage.table.clone()),
+            None => None,
+        };
         let held = held.filter(|held| held.bytes() >= MIN_COMPARED);
         if let (Some(held), Some(shared)) = (held, shared) {
             pull.digests = held.digests(pull.cursor.stripe, |key| shared.include(key));
         }
     }
 
-    /// The source has the same as this node in these buckets: what was recovered in them counts.
-    fn take_same(&self, source: &NodeId, stripe: usize, same: &[usize]) {
+    /// Loads the recovered entries of the buckets in `same` into the table. The source has not sent these
+    /// buckets because their digests matched, so the keys would otherwise be missing.
+    fn restore_matching_buckets(&self, source: &NodeId, stripe: usize, same: &[usize]) {
         let recovered = self.storage.recovered.load_full();
         let shared = self.view.rebalance().shared_keys(source);
-        if let (Some(recovered), Some(shared), false) = (recovered, shared, same.is_empty()) {
-            let is_same =
-                |key: Key<'_>| same.contains(&bucket_of(key.point)) && shared.include(key);
-            for (key, entry) in recovered.rows_of(stripe, is_same) {
-                // It is on disk already.
-                self.storage.table.apply(Key::new(&key), entry);
-            }
+        let (Some(recovered), Some(shared)) = (recovered, shared) else {
+            return;
+        };
+        if same.is_empty() {
+            return;
+        }
+        // The digests only cover the shared keys. Any other recovered key in these buckets may be stale.
+        let is_same = |key: Key<'_>| same.contains(&bucket_of(key.point)) && shared.include(key);
+        for (key, entry) in recovered.rows_of(stripe, is_same) {
+            // The entry came from this node's disk, so it does not have to be written again.
+            self.storage.table.apply(Key::new(&key), entry);
         }
     }
 }

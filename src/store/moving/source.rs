@@ -14,13 +14,13 @@ use crate::store::storage::Storage;
 use crate::store::table::{BUCKETS, PAGE, Page, SMALL_PAGE, STRIPES, bucket_of};
 use crate::sys::Instant;
 
-/// The sending side of a move. Shared by threads.
+/// The sending side of a key transfer. Threads share one instance.
 pub(crate) struct PageSource {
     view: Arc<View>,
     storage: Arc<Storage>,
     throttle: Arc<Throttle>,
     lookup: Arc<Lookup>,
-    /// Keys sent to other nodes.
+    /// The number of keys sent to other nodes.
     pub sent: AtomicU64,
 }
 
@@ -40,7 +40,7 @@ impl PageSource {
         }
     }
 
-    /// The next page of what a puller owns and lacks. None while this node is not ready to send.
+    /// Returns the next page of the keys that the puller needs, or None if this node is not ready to send it.
     pub fn page_for(&self, pull: &Pull) -> Option<wire::Page> {
         let routing = self.view.routing().clone();
         let (filter, shared) = {
@@ -48,14 +48,13 @@ impl PageSource {
             let shared = rebalance.shared_keys(&pull.puller);
             (rebalance.transfer_filter(pull)?, shared)
         };
-        // Not while it is isolated: the others may go on without this node.
-        let is_current = || self.view.is_current(&routing);
         let is_shared = |key: Key<'_>| shared.as_ref().is_some_and(|keys| keys.include(key));
         let (mut same, mut end) = (Vec::new(), STRIPES);
         if !pull.digests.is_empty() {
             let own = self.storage.table.digests(pull.cursor.stripe, is_shared);
             same = (0..BUCKETS).collect();
             same.retain(|bucket| pull.digests.get(*bucket) == Some(&own[*bucket]));
+            // The digests only cover one stripe, so the page must end where that stripe ends.
             end = pull.cursor.stripe + 1;
         }
         let has_same = |key: Key<'_>| same.binary_search(&bucket_of(key.point)).is_ok();
@@ -67,7 +66,10 @@ impl PageSource {
             .storage
             .table
             .page(&pull.cursor, max_bytes, end, may_include, includes);
-        if !is_current() || !self.lookup.are_finished(&page.unfinished) {
+        // If this node was isolated before or during the scan, the other members may have continued without
+        // it, and the page may be stale. The page must not contain pending writes either, because the puller
+        // would treat them as committed although they may still be rolled back.
+        if !self.view.is_current(&routing) || !self.lookup.are_finished(&page.unfinished) {
             return None;
         }
         self.sent.fetch_add(page.entries.len() as u64, Relaxed);

@@ -1,7 +1,8 @@
-//! `StatusExchange`: nodes tell each other how far they are with a rebalance.
+//! `StatusExchange`: sends and receives the statuses in which nodes report the progress of a rebalance.
 //!
-//! A thread sends this node's status to all peers when it changes, and asks the lagging ones again until
-//! everything is settled. Changes that happen during a round go out with the next one.
+//! A background thread sends this node's status to all peers whenever it changes. The thread also polls
+//! lagging peers until the cluster is settled. A change that happens during a round of calls is sent in the
+//! next round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,22 +24,24 @@ use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus};
 use crate::store::wire::refused;
 use crate::sys::Instant;
 
-/// The time between two requests to lagging peers, in case a status was lost.
+/// The interval at which lagging peers are polled, in case a status was lost.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time between two checks for an isolation of this node.
+/// The interval at which the status thread checks whether this node has been isolated.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Peers called at the same time.
+/// The maximum number of peers that are called at the same time.
 const PARALLEL: usize = 8;
 
-/// How long a status waits until its sender, a new member, is known to the rebalance.
+/// How long an incoming call waits for the rebalance to learn the latest members, which may include the
+/// caller.
 pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What makes another announcement necessary: the placement, the phase, the service of clients.
+/// The current placement id, the phase, and whether the node is serving. The node sends its status to all
+/// peers whenever one of these changes.
 type Announced = (u64, Phase, bool);
 
-/// Sends statuses, and replies to them. Shared by threads.
+/// Sends this node's status and replies to the statuses of peers. Threads share one instance.
 pub(crate) struct StatusExchange {
     view: Arc<View>,
     peers: Arc<Peers>,
@@ -54,9 +57,10 @@ impl StatusExchange {
         }
     }
 
-    /// The thread, until the store stops.
+    /// Runs the status thread until the store stops.
     pub fn run(&self) {
-        let (mut announced, mut told): (Option<Announced>, _) = (None, Vec::new());
+        let mut announced: Option<Announced> = None;
+        let mut reported_awaited = Vec::new();
         let mut polled_at = Instant::now();
         while !self.view.is_stopped() {
             let changes = self.view.changes();
@@ -66,20 +70,23 @@ impl StatusExchange {
             let state = (placement_id, rebalance.phase(), rebalance.is_serving());
             let is_changed = announced != Some(state);
             let is_due = polled_at.elapsed() >= POLL_INTERVAL;
-            let peers = match (is_changed, is_due) {
-                (true, _) => rebalance.peers(),
-                (false, true) => rebalance.lagging_peers(),
-                (false, false) => Vec::new(),
+            let peers = if is_changed {
+                rebalance.peers()
+            } else if is_due {
+                rebalance.lagging_peers()
+            } else {
+                Vec::new()
             };
             let awaited = rebalance.awaited();
             drop(rebalance);
-            if awaited != told && !awaited.is_empty() {
+            if awaited != reported_awaited && !awaited.is_empty() {
                 warn!(
-                    "keys may have all their copies out of reach, and this node refuses them; {}",
+                    "all replicas of some keys may be unreachable, so this node refuses requests for those \
+                     keys; {}",
                     waits_for(&awaited)
                 );
             }
-            told = awaited;
+            reported_awaited = awaited;
             if is_changed || !peers.is_empty() {
                 announced = Some(state);
                 polled_at = Instant::now();
@@ -90,7 +97,7 @@ impl StatusExchange {
         }
     }
 
-    /// Takes over the status of a peer, and replies with that of this node.
+    /// Processes a status that a peer has sent, and returns this node's status as the reply.
     pub fn reply(
         &self,
         status: wire::RebalanceStatus,
@@ -98,20 +105,26 @@ impl StatusExchange {
     ) -> thrift::Result<wire::StatusReply> {
         let status = RebalanceStatus::try_from(status).map_err(refused)?;
         let sender = status.sender.clone();
-        // A reply that does not account for what this node knows could confirm a process that
-        // was declared down.
+        // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
+        // confirm a process that this node has already declared down.
         let is_up_to_date = self.view.node.wait_until_published(MEMBERS_TIMEOUT)
             && self.view.wait_for_members(MEMBERS_TIMEOUT);
         if !is_up_to_date {
-            return Err(refused("this node has not taken over its members yet"));
+            return Err(refused(
+                "this node is still applying a membership change; try again shortly",
+            ));
         }
         let is_down = self.view.node.is_down(&sender.location);
         let mut rebalance = self.view.rebalance();
         rebalance.on_status(None, status, None);
-        let history = rebalance.history().filter(|_| wants_history);
+        let history = if wants_history {
+            rebalance.history()
+        } else {
+            None
+        };
         let mut reply = rebalance.status_for(&sender);
         if is_down && !rebalance.is_agreed() {
-            // It may still be on the ring for a while.
+            // A sender that was declared down may stay on the ring for a while, but it must not be confirmed.
             reply.seen_generation = None;
         }
         Ok(wire::StatusReply::new(
@@ -120,7 +133,7 @@ impl StatusExchange {
         ))
     }
 
-    /// Sends this node's status to a peer and takes over the peer's.
+    /// Sends this node's status to `peer` and processes the status in its reply.
     fn exchange_status(&self, peer: &NodeId) {
         let (status, wants_history, asked_at) = {
             let rebalance = self.view.rebalance();
@@ -131,22 +144,29 @@ impl StatusExchange {
             client.rebalance_status((&status).into(), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
-        let reply = reply.and_then(|reply| {
-            let status = RebalanceStatus::try_from(reply.status.unwrap_or_default())?;
-            let history = reply.history.map(PlacementHistory::try_from);
-            let heard_at = self.view.node.time();
-            let heard = |history| PlacementHistory {
-                heard_at,
-                ..history
-            };
-            Ok((status, history.transpose()?.map(heard)))
-        });
-        match reply {
+        match reply.and_then(|reply| self.decode_reply(reply)) {
             Ok((status, history)) => self.on_status_reply(peer, asked_at, status, history),
             Err(e) => debug!("status exchange with {} failed: {e}", peer.location),
         }
     }
 
+    /// Decodes a peer's reply, and marks the placement history in it with the time of its arrival.
+    fn decode_reply(
+        &self,
+        reply: wire::StatusReply,
+    ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
+        let status = RebalanceStatus::try_from(reply.status.unwrap_or_default())?;
+        let history = reply.history.map(PlacementHistory::try_from);
+        let heard_at = self.view.node.time();
+        let mut history = history.transpose()?;
+        if let Some(history) = &mut history {
+            history.heard_at = heard_at;
+        }
+        Ok((status, history))
+    }
+
+    /// Processes the status with which `peer` has replied. `asked_at` is the number of times that this node
+    /// had been isolated when it sent the request.
     fn on_status_reply(
         &self,
         peer: &NodeId,
@@ -156,18 +176,20 @@ impl StatusExchange {
     ) {
         let routing = self.view.routing().clone();
         if !routing.is_agreed() && !routing.knows(status.placement_id) {
-            // The peer knows other members: learn them before its status is judged.
+            // The peer knows different members. Exchanging member lists first lets this node evaluate the
+            // status against the same members, without waiting for gossip to deliver them.
             let exchanged = self.view.node.push_pull(&peer.location).is_ok();
             debug!(
-                "{} has another placement; exchanged: {exchanged}",
+                "{} has a different placement; member lists exchanged: {exchanged}",
                 peer.location
             );
             self.members.update_rebalance();
         }
-        // A reply shows what the network does. An unasked status may come from another one.
-        let tells = status.admitted
-            || (routing.required_stop_on_split(), status.stops_on_split) == (None, Some(true));
-        if tells && self.view.rebalance().wants_history() {
+        // A joining node checks its settings against replies only, because an unsolicited status may come
+        // from a different cluster. It also learns `--on-split stop` from peers that are not admitted yet.
+        let shows_cluster_settings = status.admitted
+            || (routing.required_stop_on_split().is_none() && status.stops_on_split == Some(true));
+        if shows_cluster_settings && self.view.rebalance().wants_history() {
             let (replicas, stops_on_split) = (status.replicas, status.stops_on_split);
             if let Err(e) = self.check_network(&peer.location, replicas, stops_on_split) {
                 return self.view.fail(e);
@@ -178,8 +200,11 @@ impl StatusExchange {
             .on_status(Some(asked_at), status, history);
     }
 
-    /// Checks that this node requires what the network of `peer` does. If that stops in splits, so does
-    /// this node from now on: it must ask for a seat before it can be admitted.
+    /// Checks that this node's options are compatible with the settings of the cluster that `peer` belongs
+    /// to.
+    ///
+    /// If the cluster uses `--on-split stop` and this node has no setting of its own, the node adopts that
+    /// setting at once, because it must become a voting member before it can be admitted.
     pub fn check_network(
         &self,
         peer: &Location,
@@ -187,23 +212,30 @@ impl StatusExchange {
         stops_on_split: Option<bool>,
     ) -> Result<(), Error> {
         let rebalance = self.view.rebalance();
-        let required = (rebalance.replicas(), rebalance.required_stop_on_split());
+        let required_replicas = rebalance.replicas();
+        let required_stop = rebalance.required_stop_on_split();
         drop(rebalance);
-        Err(Error::Usage(match (required, replicas, stops_on_split) {
-            ((Some(ours), _), Some(theirs), _) if ours != theirs => format!(
-                "the network of {peer} keeps {} of each key, not {ours}: start with --replicas \
-                 {theirs}, or without the option",
-                counted(theirs, "copy")
-            ),
-            ((_, Some(ours)), _, Some(theirs)) if ours != theirs => format!(
-                "the network of {peer} has --on-split {}: start with that, or without the option",
-                if theirs { "stop" } else { "continue" }
-            ),
-            ((_, None), _, Some(true)) => {
-                self.view.rebalance().require_stop_on_split(true);
-                return Ok(());
-            }
-            _ => return Ok(()),
-        }))
+        if let (Some(ours), Some(theirs)) = (required_replicas, replicas)
+            && ours != theirs
+        {
+            return Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. \
+                 Start this node with --replicas {theirs}, or without that option",
+                counted(theirs, "replica")
+            )));
+        }
+        if let (Some(ours), Some(theirs)) = (required_stop, stops_on_split)
+            && ours != theirs
+        {
+            let mode = if theirs { "stop" } else { "continue" };
+            return Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster uses --on-split {mode}. Start this node with the same \
+                 setting, or without that option"
+            )));
+        }
+        if required_stop.is_none() && stops_on_split == Some(true) {
+            self.view.rebalance().require_stop_on_split(true);
+        }
+        Ok(())
     }
 }

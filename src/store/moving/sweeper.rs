@@ -1,11 +1,10 @@
-//! `Sweeper`: drops what a node does not need any more: keys that it does not own, and old
-//! tombstones.
+//! `Sweeper`: drops the keys of which this node is not a replica, and drops old tombstones.
 //!
-//! A stripe of the table is swept in short parts. Before each part, while the stripe is
-//! locked, the sweeper checks that the node is still settled in the same placement and that
-//! no primary with another placement has sent copies recently. A key that this node is about
-//! to own is therefore never dropped: its copy is either applied after the part, or its
-//! sender is seen by the check.
+//! The sweeper must never drop a key of which this node is about to become a replica. It therefore sweeps
+//! each stripe of the table in small batches, and makes two checks before each batch while it holds the
+//! stripe's lock. The node must still be settled in the same placement, and no primary with a different
+//! placement may have replicated a write to it recently. A write from such a primary either arrives before
+//! the checks and stops the sweep, or is applied after the batch.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -24,27 +23,28 @@ use crate::store::storage::Storage;
 use crate::store::table::{STRIPES, Tombstone};
 use crate::sys::Instant;
 
-/// Nothing is dropped for this time after a copy came from a primary with another placement,
-/// which may make this node an owner.
+/// How long the sweeper drops nothing after a write has arrived from a primary with a different placement.
+/// That placement may make this node a replica of more keys.
 const QUIET_BEFORE_SWEEP: Duration = Duration::from_secs(10);
 
-/// The time between two sweeps in one placement.
+/// The interval between sweeps while the placement stays the same.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How many sweeps that are [`SWEEP_INTERVAL`] apart a tombstone is kept for: longer than any copy
-/// of an older value is in flight, whatever the clocks say. One hour.
+/// The age at which a tombstone is dropped, counted in sweeps that are at least [`SWEEP_INTERVAL`] apart.
+/// This amounts to an hour, which is longer than any older value of the key can be in flight. Counting sweeps
+/// makes the age independent of the wall clock.
 const TOMBSTONE_AGE: u8 = 60;
 
-/// What the sweeping thread remembers between sweeps.
+/// The state that the mover thread keeps between sweeps.
 #[derive(Default)]
 pub(crate) struct LastSweep {
-    /// Its placement, and when it was.
+    /// The placement id and the time of the last sweep.
     swept: Option<(u64, Instant)>,
-    /// When tombstones became older last.
+    /// The time of the last sweep that increased the age of tombstones.
     aged: Option<Instant>,
 }
 
-/// Drops rows of the table. Used by one thread.
+/// Drops entries that this node does not need from the table. Only the mover thread uses it.
 pub(crate) struct Sweeper {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -70,17 +70,20 @@ impl Sweeper {
         }
     }
 
-    /// Sweeps the table if it is time. Returns whether it did.
+    /// Sweeps the table if the placement has changed or the sweep interval has passed. Returns true if it
+    /// swept.
     pub fn sweep_if_due(&self, last: &mut LastSweep) -> bool {
         let placement_id = self.view.routing().current().id();
         let is_due = last
             .swept
-            .is_none_or(|(at, when)| at != placement_id || when.elapsed() > SWEEP_INTERVAL);
+            .is_none_or(|(id, when)| id != placement_id || when.elapsed() > SWEEP_INTERVAL);
         if !is_due || !self.is_quiet() {
             return false;
         }
         let now = Instant::now();
         last.swept = Some((placement_id, now));
+        // Every new placement triggers a sweep. If each of those sweeps aged the tombstones, frequent
+        // membership changes would make them expire too early.
         let counts_age = last.aged.is_none_or(|at| now - at >= SWEEP_INTERVAL);
         if counts_age {
             last.aged = Some(now);
@@ -89,17 +92,26 @@ impl Sweeper {
         true
     }
 
-    /// Drops keys that this node does not own, and old tombstones.
+    /// Drops old tombstones and the keys of which this node is not a replica. If `counts_age` is true, the
+    /// sweep also increases the age of the remaining tombstones.
     fn sweep(&self, counts_age: bool) {
         let routing = self.view.routing().clone();
         let (current, me) = (routing.current(), routing.me());
-        let Some(replicas) = routing.replicas().filter(|_| current.contains(me)) else {
+        let Some(replicas) = routing.replicas() else {
             return;
         };
-        self.finish_superfluous(|key| !current.owns(me, key, replicas));
+        // A leaving node is not a replica of any key, but it must keep its keys for the handoff.
+        if !current.contains(me) {
+            return;
+        }
+        self.resolve_pending_writes(|key| !current.owns(me, key, replicas));
+        // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
-        // A member out of reach may hold an older value, and return with it.
+        // An unreachable member may return with an older value, which only the tombstone can override. If
+        // the rebalance has not caught up with the membership, such a member may just have returned.
         let may_return = self.view.node.out_of_reach_count() > 0 || !self.view.knows_members();
+        // The table calls `keep` under a stripe's lock. The removals are collected here and written to disk
+        // after the lock is released.
         let removed = RefCell::new(Vec::new());
         let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
             let is_expired = tombstone.is_some_and(|tombstone| {
@@ -114,8 +126,8 @@ impl Sweeper {
             is_kept
         };
         let may_drop = || {
-            let now = self.view.routing();
-            now.is_settled() && now.current().id() == current.id() && self.is_quiet()
+            let latest = self.view.routing();
+            latest.is_settled() && latest.current().id() == current.id() && self.is_quiet()
         };
         let mut dropped = 0;
         for stripe in 0..STRIPES {
@@ -123,7 +135,11 @@ impl Sweeper {
             self.storage.disk().append(removed.take());
             match swept {
                 Some(count) => dropped += count,
-                None => return debug!("the sweep was interrupted"),
+                None => {
+                    return debug!(
+                        "stopped sweeping old keys, because the placement may be changing"
+                    );
+                }
             }
         }
         if dropped > 0 {
@@ -131,20 +147,22 @@ impl Sweeper {
         }
     }
 
-    /// Asks how the writes ended whose copies are here and superfluous. Their coordinators do not
-    /// tell, because they send no more copies. Stops at the first that has not ended.
-    fn finish_superfluous(&self, is_superfluous: impl Fn(Key<'_>) -> bool) {
+    /// Asks the coordinators for the results of the pending writes whose keys have moved away from this
+    /// node. A coordinator normally reports results along with later writes, but it sends this node no more
+    /// writes of those keys. The method stops at the first write that is still pending.
+    fn resolve_pending_writes(&self, has_moved_away: impl Fn(Key<'_>) -> bool) {
         for coordinator in self.storage.unfinished.coordinators() {
-            let copies = self.storage.unfinished.of(&coordinator).all();
-            for (_, copy) in copies {
-                let key = copy.key();
-                if is_superfluous(key) && !self.lookup.wait_for_write(key, copy.version) {
+            let writes = self.storage.unfinished.of(&coordinator).all();
+            for (_, write) in writes {
+                let key = write.key();
+                if has_moved_away(key) && !self.lookup.wait_for_write(key, write.version) {
                     return;
                 }
             }
         }
     }
 
+    /// Returns true if no primary with a different placement has replicated a write to this node recently.
     fn is_quiet(&self) -> bool {
         self.receiver.is_quiet_for(QUIET_BEFORE_SWEEP)
     }
