@@ -8,6 +8,7 @@ use thrift::{ApplicationErrorKind, TransportErrorKind};
 use crate::diststore::Refused;
 use crate::location::{BadLocation, Location};
 use crate::plural::counted;
+use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 
 /// The start of the message of every TLS failure. [`Error::of_call`] recognizes them by it.
 pub(crate) const TLS_MARK: &str = "TLS";
@@ -42,7 +43,8 @@ pub enum Error {
     /// executed the call.
     #[error("the connection to {0} was lost: {why}", why = message(.1))]
     ConnectionLost(Location, #[source] thrift::Error),
-    /// The peer replied with an exception: it did not execute the call.
+    /// The peer replied with an exception. [`refusal_kind`](Error::refusal_kind) tells why, and
+    /// [`may_have_taken_effect`](Error::may_have_taken_effect) tells whether a write is safe to repeat.
     #[error("{0} replied: {why}", why = message(.1))]
     Remote(Location, #[source] thrift::Error),
     /// A node cannot listen at this location.
@@ -131,18 +133,61 @@ impl Error {
         }
     }
 
-    /// The error of an attempt to write. If it `is_retry` and the call was refused, that says nothing about
-    /// the attempts before.
-    pub(crate) fn of_attempt(self, is_retry: bool) -> Error {
+    /// Adapts the error of the last attempt of a write, made at `peer`, to the fact that an earlier attempt
+    /// got no result. An error that says "nothing was done" is then true only for the last attempt.
+    pub(crate) fn after_unanswered_attempt(self, peer: &Location) -> Error {
+        if self.may_have_taken_effect() {
+            return self;
+        }
+        let warning = format!("an earlier attempt {MAY_HAVE_TAKEN_EFFECT}");
         match self {
-            Error::Remote(peer, why @ thrift::Error::User(_)) if is_retry => {
-                let reason = format!(
-                    "{}; an earlier attempt may have taken effect",
-                    message(&why)
-                );
-                Error::Remote(peer, Refused::new(reason).into())
+            Error::Remote(peer, why) => {
+                let reason = format!("{}; {warning}", message(&why));
+                Error::Remote(peer, RefusalKind::OutcomeUnknown.because(reason).into())
             }
-            other => other,
+            other => {
+                let reason = format!("{other}; {warning}");
+                let lost = thrift::new_transport_error(TransportErrorKind::NotOpen, reason);
+                Error::ConnectionLost(peer.clone(), lost)
+            }
+        }
+    }
+
+    /// Returns the kind of the refusal, if a store node refused the call.
+    pub fn refusal_kind(&self) -> Option<RefusalKind> {
+        let Error::Remote(_, thrift::Error::User(exception)) = self else {
+            return None;
+        };
+        let refused = exception.downcast_ref::<Refused>()?;
+        let reason = refused.reason.as_deref().unwrap_or_default();
+        Some(RefusalKind::from_wire(refused.kind, reason))
+    }
+
+    /// Returns true if the failed call may have taken effect all the same, so that repeating a write could
+    /// apply it twice. If it returns false, the write has not taken effect and never will.
+    ///
+    /// A call that writes several keys is not atomic. Its error describes one write that failed, and the
+    /// other writes may have taken effect whatever this returns.
+    pub fn may_have_taken_effect(&self) -> bool {
+        match self {
+            Error::Timeout(..) | Error::ConnectionLost(..) | Error::Output(_) => true,
+            Error::Remote(..) => match self.refusal_kind() {
+                Some(kind) => kind == RefusalKind::OutcomeUnknown,
+                // Any other exception may have been thrown halfway through the call.
+                None => !self.is_unknown_method(),
+            },
+            Error::BadLocation(_)
+            | Error::Unresolved(..)
+            | Error::Refused(..)
+            | Error::Unreachable(..)
+            | Error::Tls(..)
+            | Error::Bind(..)
+            | Error::WrongNetwork { .. }
+            | Error::NoPeer(_)
+            | Error::Io(_)
+            | Error::NotHandedOver(_)
+            | Error::Data(_)
+            | Error::Usage(_) => false,
         }
     }
 

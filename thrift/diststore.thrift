@@ -1,363 +1,243 @@
 /**
- * A distributed key-value store on the location service.
+ * diststore: a replicated, linearizable key-value store on the location service.
  *
- * `get` and `put` are those of thrifty-p2p's diststore (2009). There, keys and values were
- * `string`, which has the same bytes on the wire. The other methods are additions: `write`,
- * `fetch` and `unset` are acknowledged; the rest is for calls between nodes and for programs
- * that show the store.
+ * Connect to any node with the strict binary protocol over a buffered (unframed) transport. The
+ * node forwards each call to the primary of its key. A list may have at most 65,536 elements.
  *
- * Strict binary protocol, buffered (unframed). A list has at most 65,536 elements.
+ * This file has three parts of types, followed by the service, whose methods are in the same order:
+ *   1. what clients use,
+ *   2. what routing clients and status commands use,
+ *   3. what nodes send to each other.
+ *
+ * Each key is stored on several replicas, the first of which is its primary. A placement is a set
+ * of members, from which consistent hashing derives the replicas of every key. A legacy node runs
+ * the Python program of 2009 and knows only `get` and `put`. Some released names use older words:
+ * an "owner" is a replica, a "copy" is a replicated write, "finished" means committed, an "undo" is
+ * a rollback, a "split" is a network partition, and a "network" is a cluster.
  */
 include "locator.thrift"
 
-/** The call was refused, for this reason (text for a person). */
-exception Refused {
-    1: string reason,
+/* ---------- Part 1: types for clients ---------- */
+
+/**
+ * The kind of a refusal. OUTCOME_UNKNOWN is the only kind after which a write may have taken
+ * effect. Every other kind, including any added later, means that the attempt has not taken effect
+ * and never will.
+ *
+ * Nodes of version 0.1.0 send no kind. If the kind is absent, the outcome is unknown exactly when
+ * the reason contains the words "may have taken effect".
+ */
+enum RefusalKind {
+    /**
+     * The node stopped waiting for the write, which may or may not have taken effect. Read the key
+     * before repeating a write that must not be applied twice.
+     */
+    OUTCOME_UNKNOWN = 1,
+    /** The node cannot serve the call at the moment. Try again later, or at another node. */
+    UNAVAILABLE = 2,
+    /** A key, a value or the whole call is larger than the node accepts. */
+    OVER_LIMIT = 3,
+    /** A replica has run out of memory or disk space. */
+    OUT_OF_SPACE = 4,
+    /** This cluster does not support the operation, for example because it has legacy nodes. */
+    UNSUPPORTED = 5,
+    /** The call is malformed, or an argument is out of range. */
+    INVALID = 6,
+    /** The write was rolled back, for example because it raced with another. A new write may succeed. */
+    ABORTED = 7,
 }
 
-/** The result of a read. No value and version 0: the key was never written. */
+/**
+ * The node refused the call, or could not complete it. Check `kind` before you repeat a write. The
+ * exception describes this call only, and says nothing about earlier attempts of the same write.
+ */
+exception Refused {
+    /** An explanation for people. Its wording may change between versions. */
+    1: string reason,
+    2: optional RefusalKind kind,
+}
+
+/** The result of a read. A key that was never written has no value and version 0. */
 struct ReadResult {
     1: optional binary value,
     2: i64 version,
-    /** When the value expires, if it does: in milliseconds since 1970, by the clocks of most nodes. */
+    /** When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes. */
     3: optional i64 expires_at,
 }
 
-/** A key with its value or, without a value, its tombstone. */
-struct KeyValue {
-    /** Always present. Optional so that a missing field is not read as the empty key. */
-    1: optional binary key,
-    2: optional binary value,
-    3: i64 version,
-    /** As in `ReadResult`. */
-    4: optional i64 expires_at,
-}
-
-/** Names one write, however often it is sent: a random number of the process that made the
- * name, and a number that it uses once. */
+/**
+ * Identifies a write across all its attempts, so that a retry is not applied twice. Choose both
+ * numbers at random for each write.
+ */
 struct WriteId {
     1: i64 origin,
     2: i64 number,
-    /** In `recall_writes`: how long ago its first attempt began, in milliseconds. */
+    /** Only in `recall_writes` and `pull_writes`: the age of the write in milliseconds. */
     3: optional i64 age,
 }
 
-/** A write. */
+/** One write or deletion. Only `key` is needed. */
 struct Write {
-    /** Always present. Optional so that a missing field is not read as the empty key. */
+    /** Must be set. It is declared optional so that a missing key is not read as the empty key. */
     1: optional binary key,
-    /** Without a value the key is deleted. */
+    /** The new value. If it is absent, the key is deleted. */
     2: optional binary value,
-    /** The same in every attempt. Without it an attempt after a broken call can write twice. */
+    /** Send the same id in every attempt. Without an id, a retry can apply the write twice. */
     3: optional WriteId id,
-    /** An earlier attempt, which another process got, may have taken effect. */
+    /** True if an earlier attempt went to another process and may have taken effect there. */
     4: bool is_retry,
-    /** The write must not start later, by the callee's clock in milliseconds: its last known
-     * time (see `PrimaryReply`) and what has passed since then. Without it a write with an id
-     * takes longer, because the callee asks all others whether they know it. */
+    /**
+     * The write must not start after this time, in milliseconds on the clock of the called node. To
+     * estimate that clock, take `PrimaryReply.clock` and add the time since that reply. A write with
+     * an id but no deadline is slower, because the node asks all members whether they know the id.
+     */
     5: optional i64 deadline,
-    /** When the first attempt started, or before, by the callee's clock. Without it a write with an
-     * id takes longer after a change of the members: the callee asks all others. */
+    /**
+     * A time at or before the start of the first attempt, on the same clock. Without it, a write with
+     * an id is slower after a membership change, because the node asks all members about the id.
+     */
     6: optional i64 started,
-    /** Write only if the key has this version; 0: only if it has no value. */
+    /** Write only if the key has this version. 0 means only if the key has no value. */
     7: optional i64 if_version,
-    /** The value is deleted after so many milliseconds; 0: never. Refused beside nodes of the original. */
+    /**
+     * The value expires after this many milliseconds. 0 means never. An expiry is refused while the
+     * cluster has legacy nodes.
+     */
     8: optional i64 ttl,
 }
 
-/** The result of a write. */
+/** The result of one write. Check `refused` first, then `differs`. */
 struct WriteResult {
     /**
-     * The version that was written; -1: the callee is not the primary of the key, and did
-     * nothing; -2: the write is not finished, ask again with the same id.
+     * The version that was written. The methods between nodes can also return -1 (the node is not
+     * the key's primary and did nothing) and -2 (the write is pending; ask again with the same id).
      */
     1: i64 version,
-    /** Was there a value before? */
+    /** True if the key had a value before the write. */
     2: bool existed,
-    /** Why the write was refused, if it was. It has not taken effect and never will. */
+    /**
+     * If present, the write was not acknowledged, and this is the explanation for people. Whether it
+     * may have taken effect all the same depends on `refusal_kind`.
+     */
     3: optional string refused,
-    /** The key has another version than the write depends on: nothing was written. `version` is the
-     * one that the key has, 0 without a value; `existed`: has it a value? */
+    /**
+     * True if nothing was written because the condition was not met. `version` is then the key's
+     * current version (0 if it has no value), and `existed` says whether it has a value.
+     */
     4: bool differs,
+    /** The kind of the refusal, if `refused` is present. */
+    5: optional RefusalKind refusal_kind,
 }
 
-/** The results of writes at their primary. */
-struct PrimaryReply {
-    1: list<WriteResult> results,
-    /** Milliseconds since the callee started. */
-    2: i64 clock,
+/** One key in a listing. Only keys that have a value are listed. */
+struct ListedKey {
+    1: required binary key,
+    /** The size of the value in bytes. */
+    2: required i64 bytes,
+    3: required i64 version,
+    /** The value, if the caller asked for values. */
+    4: optional binary value,
+    /** When the value expires, as in `ReadResult`. */
+    5: optional i64 expires_at,
 }
 
-/** A copy of a write for an owner of its key. */
-struct Copy {
-    /** Always present. Optional so that a missing field is not read as the empty key. */
-    1: optional binary key,
-    2: optional binary value,
-    3: i64 version,
-    /** Numbers the writes that the sender coordinates. */
-    4: i64 sequence,
-    /** Names the write, unless this copies what another process wrote. */
-    5: optional WriteId id,
-    /** Was there a value before? */
-    6: bool existed,
-    /** The write was given up. This copy restores what the key had before. */
-    7: bool is_undo,
-    /** The owner must keep it whether it has room or not. */
-    8: bool must_keep,
-    /** The write was not made, because the key has this version, which the owner may have. */
-    9: bool differs,
-    /** As in `ReadResult`. */
-    10: optional i64 expires_at,
-    /** The write depends on this version. Those of other primaries in between were skipped. */
-    11: optional i64 replaces,
+/** One page of a listing, with the keys in byte order. */
+struct KeyPage {
+    1: required list<ListedKey> keys,
+    /** The cursor for the next page. It is absent in the last page. */
+    2: optional binary cursor,
 }
 
-/** A copy that an owner did not keep: its index among those sent, from 0, and why. */
-struct Rejection {
-    1: i32 index,
-    2: string reason,
-    /** The owner has this version, which is larger. */
-    3: optional i64 newer,
-    /** That entry, if its write is finished and the copy was one that must be kept: it takes the
-     * place of a copy that is replayed. */
-    4: optional ReadResult finished,
-}
+/* ---------- Part 2: types for routing clients and status commands ---------- */
 
-/** The result of `replicate`: the callee's current placement, and the copies it did not keep. */
-struct ReplicateResult {
-    1: i64 placement_id,
-    2: list<Rejection> rejections,
-    /** None was kept: the callee does not know the sender, or takes it for gone. */
-    3: bool is_fenced,
-}
-
-/** One process: a location, and the incarnation with which the process became a member. */
+/** Identifies one process: its address, and the incarnation with which it became a member. */
 struct NodeId {
     1: locator.Location location,
     2: i64 generation,
-    /** Copies of a key go to distinct zones: the first four bytes of the md5 of the process's tag `zone`,
-     * if it has one. */
+    /**
+     * The first four bytes of the MD5 of the node's tag `zone`, if it has that tag. The replicas of a
+     * key are placed in different zones.
+     */
     3: optional i32 zone,
 }
 
-/** How far a node is with the rebalance to its current placement. */
-enum Phase {
-    INSTALLED = 0,
-    DRAINED = 1,
-    SYNCED = 2,
-    SWITCHED = 3,
-    SETTLED = 4,
+/** The members of the cluster, for clients that send each call straight to the key's primary. */
+struct Topology {
+    /** The members of the node's current placement. Send a write to the key's primary among them. */
+    1: list<NodeId> members,
+    /**
+     * True if the ring has legacy nodes, which are not listed in `members`. The client must then let
+     * a node route every call.
+     */
+    2: bool has_legacy,
+    /**
+     * During a rebalance, the members of the earlier placement that still serves reads. Send a read
+     * to the key's primary among them. The list is empty if reads use the current placement.
+     */
+    3: list<NodeId> read_members,
+    /** The service type, followed by a slash and the cluster's id if it has one. */
+    4: string network,
 }
 
-/** What a node has saved about itself. */
-struct Saved {
-    /** The processes whose keys it has. */
-    1: list<NodeId> lives,
-    /** The last placement by which it read. */
-    2: list<NodeId> placement,
-    3: i64 settlement,
+/** The results of writes that were sent to their primary. */
+struct PrimaryReply {
+    1: list<WriteResult> results,
+    /** The node's clock: the milliseconds since its process started. */
+    2: i64 clock,
 }
 
-/** What a node reports of its rebalance. */
-struct RebalanceStatus {
-    1: NodeId sender,
-    2: i64 placement_id,
-    3: Phase phase,
-    4: bool admitted,
-    /** The placement that reads use; absent before the history was adopted. */
-    5: optional i64 read_placement_id,
-    /** All placements of the sender's history, oldest first. */
-    6: list<i64> placement_ids,
-    /** The receiver's generation, if the sender counts on the receiver. */
-    7: optional i64 seen_generation,
-    /** Copies kept of each key; absent while unknown. */
-    8: optional i32 replicas,
-    /** Larger in a status that was sent later. */
-    9: i64 sequence,
-    /** The receiver is leaving, and the sender has gone on without it. */
-    10: bool gave_up,
-    /** In a split only the side with more than half of the members serves; absent while unknown. */
-    11: optional bool stops_on_split,
-    /** Larger for a later read placement. */
-    12: optional i64 settlement,
-    /** What a node that is not admitted has in its directory; absent without one. */
-    13: optional Saved saved,
-    /** The operator does not want to wait for missing members. */
-    14: optional bool is_forced,
-    /** In place of `saved` if that has no placement yet. An older node could take it for the newest one. */
-    15: optional Saved saved_in_join,
-}
-
-/** The placements of an admitted node, oldest first. */
-struct PlacementHistory {
-    1: list<list<NodeId>> placements,
-    2: i64 read_placement_id,
-    3: i32 replicas,
-    4: bool stops_on_split,
-    5: optional i64 settlement,
-    /** The network was restored from what these processes have saved. */
-    6: optional list<NodeId> restored,
-    /** The settlement of that placement. 0 if the network did not wait for all that it needed. */
-    7: optional i64 restored_settlement,
-    /** The generation of the process that began it, which tells the time. */
-    8: optional i64 restored_at,
-}
-
-/** The reply to a status: the callee's own, and its history if it was asked for. */
-struct StatusReply {
-    1: RebalanceStatus status,
-    2: optional PlacementHistory history,
-}
-
-/** A member of a store that stops in splits. */
-struct Seat {
-    /** A random number: of its data directory if it `is_durable`, else of its process. */
-    1: i64 voter,
-    2: NodeId node,
-    3: bool is_durable,
-    /** It votes, but is not in the placement. */
-    4: bool is_leaving,
-}
-
-/** Orders configurations, field by field. Voters are compared without a sign. */
-struct Stamp {
-    1: i64 era,
-    2: i64 epoch,
-    3: i64 founder,
-}
-
-/** The members of one epoch, which choose the next ones. Without seats, placements follow gossip. */
-struct Configuration {
-    1: Stamp stamp,
-    2: list<Seat> seats,
-    /** Dropped since the store was last settled; they may return with keys. */
-    3: list<Seat> absent,
-}
-
-/** Orders the attempts to choose a configuration. */
-struct Ballot {
-    1: i64 round,
-    2: i64 voter,
-}
-
-/** A member's state in the Paxos that chooses the next configuration. */
-struct Vote {
-    1: Ballot promised,
-    2: optional Ballot accepted_in,
-    3: optional Configuration accepted,
-}
-
-/** A node's part in the consensus. Fields from 7 on are about the configuration of `stamp`. */
-struct Report {
-    1: string network,
-    /** The seat that the sender has or wants. */
-    2: Seat sender,
-    /** The generation of its record in the membership. */
-    3: i64 gossip_generation,
-    /** Its process ends. */
-    4: bool is_goodbye,
-    5: Stamp stamp,
-    /** Absent if the receiver is known to have it. */
-    6: optional Configuration configuration,
-    7: Vote vote,
-    /** The sender's grants have expired to all whom the accepted configuration drops. */
-    8: bool vote_counts,
-    /** Voters with which it has had no contact for long. */
-    9: list<i64> unheard,
-    /** Processes that have ended, and whose voters may return. */
-    10: list<NodeId> exited,
-    /** Processes that have ended with their voters. */
-    11: list<NodeId> lost,
-    /** Members that an operator has declared gone. */
-    12: list<NodeId> declared,
-    /** While placements follow gossip: the last one in which the sender has served. */
-    13: list<NodeId> served,
-    /** In a reply: the caller may count on the sender for two seconds from its call. */
-    14: bool grants,
-}
-
-/** The file `promises` of a data directory. */
-struct Promises {
-    1: string network,
-    2: i64 voter,
-    3: i64 generation,
-    4: Configuration configuration,
-    5: Vote vote,
-}
-
-/** Where the copying of a table resumes: in this stripe, after this key of it. Keys are
- * ordered by their points, those of one point by their bytes. */
+/**
+ * A position in a node's table: in this stripe, after this key. Within a stripe, keys are ordered by
+ * their points on the ring, and keys with the same point are in byte order.
+ */
 struct Cursor {
     1: i32 stripe,
     2: optional binary after,
 }
 
-/** A request for a page of the keys that the puller owns. */
-struct Pull {
-    1: NodeId puller,
-    2: i64 placement_id,
-    /** The placement in which the puller holds what it owns, if there is one. */
-    3: optional i64 read_placement_id,
-    /** Processes that the puller takes for down. */
-    4: list<NodeId> down,
-    5: Cursor cursor,
-    /** Digests of what the puller has in that stripe, one for each of its buckets. Then the page ends
-     * with the stripe. */
-    6: optional list<i64> digests,
+/** The keys that start with `prefix`, from `first` (inclusive) up to `limit` (exclusive, if set). */
+struct KeyRange {
+    1: binary prefix,
+    2: binary first,
+    3: optional binary limit,
 }
 
-/** Some keys that the puller owns. Without `next_page`, the last page. */
-struct Page {
-    1: list<KeyValue> pairs,
+/** One page of a scan, in the order of `Cursor`. */
+struct ScannedKeys {
+    1: required list<ListedKey> keys,
+    /** The cursor for the next page. It is absent in the last page. */
     2: optional Cursor next_page,
-    /** The source is busy with clients: pull slowly. */
-    3: bool busy,
-    /** Buckets of the stripe in which the callee has the same as the puller. */
-    4: optional list<i32> same,
+    /** True if the node is busy with clients. The caller should pause between pages. */
+    3: required bool busy,
 }
 
-/** What became of a recent write. */
-struct RecentWrite {
-    /** With its age: how long ago that became known. */
-    1: WriteId id,
-    /** The place of its key on the ring: the first four bytes of the key's md5. */
-    2: i32 point,
-    /** As in `WriteResult`. */
-    3: i64 version,
-    4: bool existed,
-    5: bool differs,
-    /** It was given up, and what the key had before was restored. */
-    6: bool is_undone,
-    /** The callee has it from its disk, and the network starts again: the write has taken effect if
-     * its key still has that version when the puller has all keys. */
-    7: bool is_from_disk,
+/** How far a node has come in the rebalance to its current placement. */
+enum Phase {
+    /** The node sends new writes to the replicas of the new placement too. */
+    INSTALLED = 0,
+    /** All writes that the node began under earlier placements have ended. */
+    DRAINED = 1,
+    /** The node has copied all keys that it replicates in the new placement. */
+    SYNCED = 2,
+    /** The node reads by the new placement. */
+    SWITCHED = 3,
+    /** All members have switched, so the rebalance is over. */
+    SETTLED = 4,
 }
 
-/** What became of recent writes of keys that the puller owns. */
-struct RecentWrites {
-    1: list<RecentWrite> writes,
-    /** Where the next ones start. Absent with the last ones. */
-    2: optional i64 next_place,
-    /** The network was started again from its disks, and nobody may know writes that began longer ago
-     * than this, in milliseconds. Absent if that does not matter any more. */
-    3: optional i64 restored_for,
-    /** The callee heeds `Copy.replaces`. */
-    4: optional bool forgets_skipped,
-}
-
-/** Counters of a node's server since it started. */
+/** The counters of a node's Thrift server since the node started. */
 struct ServerStats {
-    /** Connections open now. */
+    /** Connections that are open now. */
     1: i64 open,
     /** Connections accepted. */
     2: i64 opened,
     /** Calls served. */
     3: i64 calls,
-    /** Connections closed because too many were open in all. */
+    /** Connections closed because too many were open in total. */
     4: i64 evicted,
     /** Connections closed because too many were open from one address. */
     5: i64 evicted_by_address,
-    /** Connections closed because no call came within the idle timeout. */
+    /** Connections closed because no call arrived within the idle timeout. */
     6: i64 idle,
     /** Connections closed because of a malformed message. */
     7: i64 malformed,
@@ -373,187 +253,436 @@ struct ServerStats {
     12: i64 failed_accepts,
 }
 
-/** What one node holds, for programs that show the store. */
+/** The state of one node, for status commands and monitoring. */
 struct NodeStats {
-    /** Keys with a value. */
+    /** The number of keys on this node that have a value. */
     1: i64 keys,
-    /** Of these, the keys whose primary the node is, if it was asked. Of many keys an estimate. */
+    /**
+     * How many of these keys have this node as their primary. It is set only on request, and is an
+     * estimate if there are many keys.
+     */
     2: optional i64 primary_keys,
-    /** Estimated memory for keys and values, in bytes. */
+    /** The estimated memory for keys and values, in bytes. */
     3: i64 bytes,
+    /** The replication factor. */
     4: i32 replicas,
     5: Phase phase,
-    /** Does the node serve clients? */
+    /** True if the node serves clients. */
     6: bool serving,
-    /** Keys received in the rebalance under way; 0 after it. */
+    /** The number of keys received in the current rebalance, or 0 if there is no rebalance. */
     7: i64 keys_received,
-    /** The node's current placement. */
+    /** The id of the node's current placement. */
     8: i64 placement_id,
     9: ServerStats server,
-    /** Members that are down and may be running on the other side of a split. */
+    /** Members that were declared down but may still run on the other side of a network partition. */
     10: list<locator.Location> silent,
-    /** How long the first of them has been down, in milliseconds. */
+    /** The longest time for which one of the `silent` members has been down, in milliseconds. */
     11: i64 silent_for,
-    /** Keys whose primary the node is that lost a value written in a split. */
+    /** How many keys of this primary lost a value that was written during a network partition. */
     12: i64 superseded,
-    /** Members that do not reply to the node, but to others: it reaches them by way of those. */
+    /** Members that this node cannot reach directly. It reaches them through other members. */
     13: list<locator.Location> cut_links,
-    /** The node refuses calls, because it does not reach more than half of the members. */
+    /** True if the node refuses calls because it cannot reach a majority of the members. */
     14: bool is_stopped,
-    /** In a split only the side with more than half of the members serves; absent while unknown. */
+    /** True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode. */
     15: optional bool stops_on_split,
-    /** The version of the program. */
+    /** The version of the node's software. */
     16: optional string program,
-    /** Members that the node waits for, while the network starts again from its disks. */
+    /** The members that the node is waiting for while the whole cluster restarts from disk. */
     17: list<locator.Location> missing,
-    /** Why the node refuses values, if its disk is full. */
+    /** If the node's disk is full, the reason with which it refuses writes. */
     30: optional string full_disk,
 }
 
-/** Who holds which keys, for clients that call primaries themselves. */
-struct Topology {
-    /** The members of the callee's current placement: a key is written at its primary among them. */
-    1: list<NodeId> members,
-    /**
-     * There are legacy nodes on the ring, which are not among the members: let the callee
-     * route every call.
-     */
-    2: bool has_legacy,
-    /** The members of the placement that reads use, if it is another one: during a
-     * rebalance a key is read at its primary among these. */
-    3: list<NodeId> read_members,
-    /** The service type, a slash and the network's id, if it has one. */
-    4: string network,
-}
-
-/** A key that has a value. */
-struct ListedKey {
-    1: required binary key,
-    /** The size of the value. */
-    2: required i64 bytes,
-    3: required i64 version,
-    /** The value, if it was asked for. */
-    4: optional binary value,
-    /** When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes. */
-    5: optional i64 expires_at,
-}
-
-/** Keys in the order of their bytes. */
-struct KeyPage {
-    1: required list<ListedKey> keys,
-    /** The cursor of the next page. Absent in the last one. */
-    2: optional binary cursor,
-}
-
-/** The keys with that prefix from `first` on, and before `limit` if there is one. */
-struct KeyRange {
-    1: binary prefix,
-    2: binary first,
-    3: optional binary limit,
-}
-
-/** The keys of a range in some stripes, stripe after stripe. Without `next_page`, the last ones. */
-struct ScannedKeys {
-    1: required list<ListedKey> keys,
-    2: optional Cursor next_page,
-    /** The callee is busy with clients: scan slowly. */
-    3: required bool busy,
-}
-
-/** What a node holds of a key. */
+/** What one node holds for a key. */
 struct HeldCopy {
-    /** 0: nothing. */
+    /** The version, or 0 if the node holds nothing for the key. */
     1: i64 version,
-    /** The size of the value; absent if there is none. */
+    /** The size of the value in bytes. It is absent if there is no value. */
     2: optional i64 bytes,
-    /** May it be read? Not while its write is not finished. */
+    /** True if the write is known to be committed, so that the entry may be read. */
     3: bool is_finished,
 }
 
+/* ---------- Part 3: types that nodes send to each other ---------- */
+
+/** A write that a primary sends to another replica of its key. */
+struct Copy {
+    /** Must be set. It is declared optional so that a missing key is not read as the empty key. */
+    1: optional binary key,
+    2: optional binary value,
+    3: i64 version,
+    /** The position of this write among all writes that the sender coordinates. */
+    4: i64 sequence,
+    /** The id of the write. It is absent if the sender replays an entry whose write it does not know. */
+    5: optional WriteId id,
+    /** True if the key had a value before the write. */
+    6: bool existed,
+    /** True if this is a rollback, which restores the value that the key had before the write. */
+    7: bool is_undo,
+    /** True if the replica must keep the write even if it is out of space. */
+    8: bool must_keep,
+    /**
+     * True if this only records that the write's condition was not met. `version` is then the key's
+     * unchanged version, which the replica may have already.
+     */
+    9: bool differs,
+    /** When the value expires, as in `ReadResult`. */
+    10: optional i64 expires_at,
+    /**
+     * The version on which the write depends. Any pending write of another primary with a version
+     * between `replaces` and `version` was skipped, and never took effect.
+     */
+    11: optional i64 replaces,
+}
+
+/** Says why a replica did not keep one of the writes in a `replicate` call. */
+struct Rejection {
+    /** The index of the write in the call, counted from 0. */
+    1: i32 index,
+    2: string reason,
+    /** The replica's own version of the key, if the write was rejected for being older than that. */
+    3: optional i64 newer,
+    /**
+     * The replica's newer entry, if that is committed and the rejected write had `must_keep`. A node
+     * that replays the rejected write spreads this entry instead.
+     */
+    4: optional ReadResult finished,
+    /** The kind of the refusal, if `newer` is absent. */
+    5: optional RefusalKind kind,
+    /** True if the space that the replica lacks is on its disk, and false if it is memory. */
+    6: optional bool is_disk_full,
+}
+
+/** The result of `replicate`. */
+struct ReplicateResult {
+    /** The id of the replica's current placement. */
+    1: i64 placement_id,
+    /** The writes that the replica did not keep. */
+    2: list<Rejection> rejections,
+    /** True if the replica kept nothing, because it does not know the sender or considers it gone. */
+    3: bool is_fenced,
+}
+
+/** What a node has saved about itself in its data directory. */
+struct Saved {
+    /** The earlier processes of this node whose keys the directory holds. */
+    1: list<NodeId> lives,
+    /** The last placement that the node used for reads. */
+    2: list<NodeId> placement,
+    /** The sequence number of that placement, as in `RebalanceStatus.settlement`. */
+    3: i64 settlement,
+}
+
+/** A node's report on its progress in the rebalance. */
+struct RebalanceStatus {
+    1: NodeId sender,
+    2: i64 placement_id,
+    3: Phase phase,
+    /** True if the sender has been admitted to the store. */
+    4: bool admitted,
+    /** The placement that the sender uses for reads. It is absent until the sender has a history. */
+    5: optional i64 read_placement_id,
+    /** All placements in the sender's history, oldest first. */
+    6: list<i64> placement_ids,
+    /** The generation of the receiver, if the sender treats the receiver as a participant. */
+    7: optional i64 seen_generation,
+    /** The replication factor. It is absent until the sender knows it. */
+    8: optional i32 replicas,
+    /** Grows with each status that the sender makes, so that the receiver can ignore stale ones. */
+    9: i64 sequence,
+    /** True if the receiver is leaving and the sender has stopped waiting for its keys. */
+    10: bool gave_up,
+    /** True if the cluster runs with `--on-split stop`. It is absent until the sender knows the mode. */
+    11: optional bool stops_on_split,
+    /** The sequence number of the read placement. A later read placement has a larger number. */
+    12: optional i64 settlement,
+    /** What the sender has saved, if it has a data directory and has not been admitted yet. */
+    13: optional Saved saved,
+    /** True if the operator passed `--force-bootstrap`, in order not to wait for missing members. */
+    14: optional bool is_forced,
+    /**
+     * Sent instead of `saved` if the directory has no placement yet. It is a separate field because
+     * an older node could mistake such a state for the newest one.
+     */
+    15: optional Saved saved_in_join,
+}
+
+/** The placements that an admitted node is using. A joining node adopts them. */
+struct PlacementHistory {
+    /** The members of each placement, oldest placement first. */
+    1: list<list<NodeId>> placements,
+    2: i64 read_placement_id,
+    3: i32 replicas,
+    4: bool stops_on_split,
+    5: optional i64 settlement,
+    /** If the cluster restarted from disk, the saved placement from which it was restored. */
+    6: optional list<NodeId> restored,
+    /** The sequence number of that placement, or 0 if the restore was forced without needed members. */
+    7: optional i64 restored_settlement,
+    /** The generation of the process that began the restore, which doubles as a timestamp. */
+    8: optional i64 restored_at,
+}
+
+/** The reply to `rebalance_status`: the node's own status, and its history if that was requested. */
+struct StatusReply {
+    1: RebalanceStatus status,
+    2: optional PlacementHistory history,
+}
+
+/** A key with its value. A key without a value is a tombstone. */
+struct KeyValue {
+    /** Must be set. It is declared optional so that a missing key is not read as the empty key. */
+    1: optional binary key,
+    2: optional binary value,
+    3: i64 version,
+    /** When the value expires, as in `ReadResult`. */
+    4: optional i64 expires_at,
+}
+
+/** A request, during a rebalance, for a page of the keys that the puller replicates. */
+struct Pull {
+    1: NodeId puller,
+    2: i64 placement_id,
+    /** The placement whose keys the puller holds already, if there is one. */
+    3: optional i64 read_placement_id,
+    /** The processes that the puller considers down. */
+    4: list<NodeId> down,
+    5: Cursor cursor,
+    /**
+     * One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
+     * digests are sent, the page ends at the end of the stripe.
+     */
+    6: optional list<i64> digests,
+}
+
+/** One page of the keys that the puller replicates. */
+struct Page {
+    1: list<KeyValue> pairs,
+    /** The cursor for the next page. It is absent in the last page. */
+    2: optional Cursor next_page,
+    /** True if the source is busy with clients. The puller should pause between pages. */
+    3: bool busy,
+    /** The buckets of the stripe that were left out because their digests match. */
+    4: optional list<i32> same,
+}
+
+/** The cached result of a recent write, with which a replica answers retries of that write. */
+struct RecentWrite {
+    /** The id of the write. Its `age` says how long ago the result became known. */
+    1: WriteId id,
+    /** The point of the key on the ring: the first four bytes of the key's MD5. */
+    2: i32 point,
+    /** This field and the next two are as in `WriteResult`. */
+    3: i64 version,
+    4: bool existed,
+    5: bool differs,
+    /** True if the write was rolled back. */
+    6: bool is_undone,
+    /**
+     * True if the source read this result from disk while the cluster restarts. The write has taken
+     * effect only if its key still has this version once the puller has copied all keys.
+     */
+    7: bool is_from_disk,
+}
+
+/** One page of cached results for the keys that the puller replicates. */
+struct RecentWrites {
+    1: list<RecentWrite> writes,
+    /** Where the next page starts. It is absent in the last page. */
+    2: optional i64 next_place,
+    /**
+     * How many milliseconds ago the cluster restarted from disk. The results of writes that began
+     * earlier may be lost. It is absent once no such write can still be retried.
+     */
+    3: optional i64 restored_for,
+    /** True if the source honours `Copy.replaces`, and so forgets the results of skipped writes. */
+    4: optional bool forgets_skipped,
+}
+
+/** A voting member of a cluster that runs with `--on-split stop`. */
+struct Seat {
+    /** A random id, which belongs to the data directory if `is_durable`, and else to the process. */
+    1: i64 voter,
+    2: NodeId node,
+    3: bool is_durable,
+    /** True if the member is leaving. It still votes, but is not in the placement. */
+    4: bool is_leaving,
+}
+
+/** The id of a configuration. Ids are ordered field by field, with `founder` compared as unsigned. */
+struct Stamp {
+    1: i64 era,
+    2: i64 epoch,
+    3: i64 founder,
+}
+
+/**
+ * The voting members of one epoch, which choose the next configuration by Paxos. If `seats` is empty,
+ * the cluster runs without consensus and its placements follow gossip.
+ */
+struct Configuration {
+    1: Stamp stamp,
+    2: list<Seat> seats,
+    /** Members that were removed since the store last settled. They may return with keys. */
+    3: list<Seat> absent,
+}
+
+/** A Paxos ballot, which orders the attempts to choose a configuration. */
+struct Ballot {
+    1: i64 round,
+    2: i64 voter,
+}
+
+/** A member's state as a Paxos acceptor for the next configuration. */
+struct Vote {
+    1: Ballot promised,
+    2: optional Ballot accepted_in,
+    3: optional Configuration accepted,
+}
+
+/** A node's whole state in the consensus. Fields from 7 on refer to the configuration in `stamp`. */
+struct Report {
+    /** The name of the sender's cluster. */
+    1: string network,
+    /** The sender as the voting member that it is, or asks to become. */
+    2: Seat sender,
+    /** The generation of the sender's record in the gossiped membership. */
+    3: i64 gossip_generation,
+    /** True if the sender's process is exiting. */
+    4: bool is_goodbye,
+    5: Stamp stamp,
+    /** The configuration itself. It is left out if the receiver is known to have it. */
+    6: optional Configuration configuration,
+    7: Vote vote,
+    /** True once the sender's leases to all members that the accepted configuration removes have expired. */
+    8: bool vote_counts,
+    /** The voters with which the sender has had no contact for a long time. */
+    9: list<i64> unheard,
+    /** Processes that have exited, and whose votes are on disk, so that they may return. */
+    10: list<NodeId> exited,
+    /** Processes that have exited and whose votes are lost for good. */
+    11: list<NodeId> lost,
+    /** Members that an operator has declared gone. */
+    12: list<NodeId> declared,
+    /** While placements follow gossip, the last placement in which the sender served. */
+    13: list<NodeId> served,
+    /** In a reply, true if the sender grants the caller a lease for two seconds from the start of the call. */
+    14: bool grants,
+}
+
+/** The contents of the file `promises` in a data directory. */
+struct Promises {
+    1: string network,
+    2: i64 voter,
+    3: i64 generation,
+    4: Configuration configuration,
+    5: Vote vote,
+}
+
 service Store extends locator.Locator {
+    /* ---------- Part 1: methods for clients ---------- */
+
+    /** The read of 2009. It returns an empty value for a missing key. Prefer `fetch`. */
     binary get(1: binary key),
+    /** The write of 2009, which is not acknowledged. Prefer `write`. */
     oneway void put(1: binary key, 2: binary value),
 
-    /** Writes a value. Returns its version when it is in place on all owners. */
+    /** Writes a value, and returns its version once all replicas have it. */
     i64 write(1: binary key, 2: binary value) throws (1: Refused refused),
-    /** Reads a value, if there is one. */
+    /** Reads a key. The result has no value if the key is missing. */
     ReadResult fetch(1: binary key) throws (1: Refused refused),
-    /** Deletes a key. Was there a value? */
+    /** Deletes a key, and returns true if it had a value. */
     bool unset(1: binary key) throws (1: Refused refused),
 
     /**
-     * `write` if the key has that version, as `fetch` returned it; 0: if it has no value. Otherwise
-     * the result `differs`. Refused beside nodes of the original, whose puts have no versions. Each
-     * call is a write of its own: to repeat a call that broke, give `write_many` an id.
+     * Writes a value only if the key has the given version, as returned by `fetch`. Version 0 means
+     * only if the key has no value. If the condition is not met, the result has `differs` set.
+     *
+     * Conditions are refused while the cluster has legacy nodes, whose puts have no versions. Each call
+     * is a separate write. To retry safely after a broken connection, use `write_many` with an id.
      */
     WriteResult write_if(1: binary key, 2: binary value, 3: i64 version) throws (1: Refused refused),
-    /** `unset` on the same condition. */
+    /** Deletes a key on the same condition as `write_if`. */
     WriteResult unset_if(1: binary key, 2: i64 version) throws (1: Refused refused),
 
-    /** `write` or `unset` for each of these. Each takes effect by itself. */
+    /**
+     * Writes or deletes several keys, and returns one result for each write. The call is not atomic:
+     * each write succeeds or fails by itself. If the call throws, it has written nothing.
+     */
     list<WriteResult> write_many(1: list<Write> writes) throws (1: Refused refused),
-    /** `fetch` for each key. */
+    /**
+     * Reads several keys. If their values do not fit into one reply, it returns results for the first
+     * keys only (at least one). Ask again for the rest.
+     */
     list<ReadResult> fetch_many(1: list<binary> keys) throws (1: Refused refused),
     /**
-     * The next keys of the network with that prefix, in the order of their bytes: at most `limit`,
-     * 65,536 or 4 MiB of them. The first page has an empty cursor, any other that of the page
-     * before. A key that has a value all the while is in exactly one page, a deleted one in none.
-     * A page of any size takes a walk through all keys of the network: ask for large ones. Refused
-     * if a member does not answer within ten seconds, or in a split may have other keys.
+     * Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
+     * never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
+     * the previous page after that. A key that has a value throughout the listing appears exactly once.
+     *
+     * Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
+     * a member does not answer within ten seconds, or if keys may be beyond a network partition.
      */
     KeyPage list_keys(1: binary prefix, 2: binary cursor, 3: i32 limit) throws (1: Refused refused),
-    /** Refused by a node that has not joined its network yet, and may know no other member. */
+
+    /* ---------- Part 2: methods for routing clients and status commands ---------- */
+
+    /** Returns the members of the cluster. A node that has not joined its cluster yet refuses the call. */
     Topology topology() throws (1: Refused refused),
     /**
-     * The next keys of that range whose primary the callee is in that placement, with their values
-     * or without. Refused unless the callee is settled in it (see `stats`), so that a client that
-     * scans all members at one placement sees every key once. An application exception if keys may
-     * be on the other side of a split: asking again does not help.
+     * Returns the next page of the keys in `range` for which this node is the primary. The call is
+     * refused unless the node is settled in the given placement (see `stats`), so a client that scans
+     * all members with the same placement id sees every key once. If keys may be beyond a network
+     * partition, it throws an application exception instead, because asking again would not help.
      */
     ScannedKeys scan(1: i64 placement_id, 2: Cursor cursor, 3: KeyRange range, 4: bool with_values)
         throws (1: Refused refused),
-
     /**
-     * Forwards writes to their primary, the process of that generation, which assigns their
-     * versions. A process that was declared down since then refuses: the caller has turned
-     * to another primary. Without writes only the clock is returned.
+     * Executes writes at their primary, which assigns their versions. `generation` names the process
+     * that the caller expects. A process that has been declared down since then does nothing, because
+     * the caller may have turned to another primary. With no writes, the call just returns the clock.
      */
     PrimaryReply write_as_primary(1: list<Write> writes, 2: i64 generation) throws (1: Refused refused),
+    /** Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. */
+    NodeStats stats(1: bool count_primary),
+    /** Returns what this node holds for a key, whether or not it is one of the key's replicas. */
+    HeldCopy held_copy(1: binary key),
+
+    /* ---------- Part 3: methods that nodes call on each other ---------- */
+
     /**
-     * Keeps copies, as one of their owners, for a primary with that current placement. All its
-     * writes with smaller sequence numbers than `finished` are finished: their copies can be read.
+     * Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
+     * primary with a sequence number below `finished` are committed, so the replica may serve them.
      */
     ReplicateResult replicate(1: NodeId primary, 2: list<Copy> copies, 3: i64 placement_id, 4: i64 finished),
     /**
-     * Waits, for a second at most, until the callee, the process of that generation, has finished
-     * the write of that sequence number. Is it?
+     * Waits up to half a second for the process of this generation to commit its write with this
+     * sequence number. Returns true if the write is committed.
      */
     bool wait_until_finished(1: i64 generation, 2: i64 sequence) throws (1: Refused refused),
     /**
-     * What became of these writes, if the callee knows. Version 0: it does not; -2: it does not
-     * know yet.
+     * Looks writes up in this node's result cache. Version 0 in a result means that the node does not
+     * know the write, and -2 means that the result is not certain yet.
      */
     list<WriteResult> recall_writes(1: list<WriteId> ids) throws (1: Refused refused),
-    /** What the callee holds for each key as an owner in that placement. */
+    /** Reads keys from this node's own table, as their replica in the given placement. */
     list<ReadResult> fetch_as_owner(1: list<binary> keys, 2: i64 placement_id) throws (1: Refused refused),
     /**
-     * Does the callee have that placement too, with this member in it? If so it confirms no node
-     * without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
+     * Returns true if this node has the given placement and `member` is in it. The node then confirms
+     * no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
+     * `report` while some member is too old to know that method.
      */
     bool confirm(1: NodeId member, 2: i64 placement_id) throws (1: Refused refused),
-    /** Exchanges votes and leases, where splits stop a store. */
+    /** Exchanges votes and leases in a cluster that runs with `--on-split stop`. */
     Report report(1: Report report) throws (1: Refused refused),
-    /** Exchanges the state of the rebalance. */
+    /** Exchanges the progress of the rebalance. */
     StatusReply rebalance_status(1: RebalanceStatus status, 2: bool wants_history) throws (1: Refused refused),
-    /** Copies a page of what the puller owns. */
+    /** Returns a page of the keys that the puller replicates. */
     Page pull(1: Pull pull) throws (1: Refused refused),
     /**
-     * What became of the recent writes of the keys that `pull` is for, from that place on; 0 at first.
-     * To be called when all pages were copied.
+     * Returns a page of cached write results for the keys of `pull`. The puller calls this after it has
+     * copied all keys, with `place` 0 at first and `next_place` after that.
      */
     RecentWrites pull_writes(1: Pull pull, 2: i64 place) throws (1: Refused refused),
-    /** What the callee holds. `count_primary` also asks for the number of its primary keys. */
-    NodeStats stats(1: bool count_primary),
-    /** What the callee holds of a key, as an owner or not. For programs that explain a store. */
-    HeldCopy held_copy(1: binary key),
 }

@@ -35,14 +35,25 @@ pub(super) fn write(
     requests: &[WriteRequest],
     was_sent: &Cell<bool>,
 ) -> Result<Vec<WriteReply>, Error> {
-    // By itself, because the pool repeats a call only if its connection has worked before.
-    pool.call(location, |connection| ask_clock(connection, location))?;
-    let was_tried = Cell::new(requests.iter().any(|request| request.is_retry));
-    let replies = pool.call(location, |connection| {
-        was_tried.set(was_tried.get() || was_sent.get());
-        send(connection, location, requests, was_sent)
+    let is_retry = was_sent.get() || requests.iter().any(|request| request.is_retry);
+    // The clock is fetched in a call of its own, because the pool repeats a call only on a connection that
+    // has worked before.
+    let clock = pool.call(location, |connection| ask_clock(connection, location));
+    let attempts = Cell::new(0);
+    let replies = clock.and_then(|_| {
+        pool.call(location, |connection| {
+            attempts.set(attempts.get() + 1);
+            send(connection, location, requests, was_sent)
+        })
     });
-    replies.map_err(|e| e.of_attempt(was_tried.get()))
+    replies.map_err(|error| {
+        // An exception from the node answers the last attempt, but none before it.
+        let answered = usize::from(matches!(error, Error::Remote(..)));
+        if is_retry || attempts.get() > answered {
+            return error.after_unanswered_attempt(location);
+        }
+        error
+    })
 }
 
 fn send(

@@ -18,12 +18,12 @@ use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
+use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::request::{Condition, WriteIds, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
 use crate::store::versions::Value;
-use crate::store::wire::refused;
 use crate::sys::{Instant, thread};
 
 pub use self::ring::RingClient;
@@ -116,7 +116,8 @@ impl StoreClient {
             || self.write(key, Some(value.into()), None).map(drop),
             || {
                 self.call(|client| client.put(key.to_vec(), value.to_vec()))?;
-                self.wait_for(key, value)
+                let confirmed = self.wait_for(key, value);
+                confirmed.map_err(|error| error.after_unanswered_attempt(self.node()))
             },
         )
     }
@@ -200,8 +201,11 @@ impl StoreClient {
         let mut replies =
             self.at_any(|node| by_node::write(&self.pool, node, &requests, &was_sent))?;
         let result = replies.pop().and_then(WriteReply::into_result);
-        let result = result.unwrap_or_else(|| Err("a write without its result".into()));
-        result.map_err(|why| Error::Remote(self.node().clone(), refused(why)))
+        let result = result.unwrap_or_else(|| {
+            let reason = format!("the reply has no result; the write {MAY_HAVE_TAKEN_EFFECT}");
+            Err(RefusalKind::OutcomeUnknown.because(reason))
+        });
+        result.map_err(|error| Error::Remote(self.node().clone(), error.into()))
     }
 
     /// The owner of `key` on the ring.

@@ -20,6 +20,7 @@ use super::values::{Conditional, Versioned, check_size};
 use crate::diststore::{KeyPage, KeyRange, ReadResult, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
+use crate::refusal::StoreError;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
@@ -29,7 +30,6 @@ use crate::store::reading::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
 use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
 use crate::store::versions::Value;
-use crate::store::wire::refused;
 use crate::store::writing::forwarder::WriteForwarder;
 use crate::sys::{Instant, Mutex};
 
@@ -288,7 +288,7 @@ impl RingClient {
                 replies.into_iter().map(Some).collect()
             }
         };
-        let refusal = |why| Error::Remote(target.location().clone(), refused(why));
+        let refusal = |error: StoreError| Error::Remote(target.location().clone(), error.into());
         let result = |reply: Option<WriteReply>| Some(reply?.into_result()?.map_err(refusal));
         Ok(replies.into_iter().map(result).collect())
     }

@@ -181,7 +181,12 @@ impl Router {
                     // A legacy node may be taken for a member until another node has called it.
                     Err(e) if e.is_unreachable() || e.is_unknown_method() => {
                         self.mark_failed(batch.target.location(), &e);
-                        failure = Some(e);
+                        failure = Some(match access {
+                            Access::Read => e,
+                            // The caller gets this error only after many attempts, and any of them may
+                            // have reached a primary.
+                            Access::Write => e.after_unanswered_attempt(batch.target.location()),
+                        });
                     }
                     Err(e) => return Err(e),
                 }

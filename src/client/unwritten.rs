@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::{Error, message};
+use crate::error::Error;
+use crate::refusal::RefusalKind;
 use crate::store::request::WriteOutcome;
-use crate::store::types::NOT_IN_TIME;
 use crate::sys::Instant;
 
 /// Why not all of several writes were made.
@@ -33,7 +33,10 @@ impl Late {
 
 /// Was a write refused because its owners did not reply to the node that was called in time?
 fn is_late(error: &Error) -> bool {
-    matches!(error, Error::Remote(_, why) if message(why).contains(NOT_IN_TIME))
+    matches!(
+        error.refusal_kind(),
+        Some(RefusalKind::OutcomeUnknown | RefusalKind::Unavailable)
+    )
 }
 
 /// The results of several writes, none for those that got none in time; until when these may take effect;
@@ -54,7 +57,13 @@ pub(super) fn existed(
         match result {
             Some(Err(e)) if is_late(&e) => {
                 indexes.push(at);
-                failure = failure.or(Some(e));
+                // An unknown outcome must not be hidden behind a write that was rolled back.
+                if failure
+                    .as_ref()
+                    .is_none_or(|known| !known.may_have_taken_effect())
+                {
+                    failure = Some(e);
+                }
             }
             Some(Ok(outcome)) => has_value.push((key, outcome.existed)),
             Some(Err(e)) if refused.as_ref().is_none_or(|(first, _)| at < *first) => {

@@ -27,15 +27,100 @@ use thrift::server::TProcessor;
 
 use crate::locator;
 
-/// How far a node is with the rebalance to its current placement.
+/// The kind of a refusal. OUTCOME_UNKNOWN is the only kind after which a write may have taken
+/// effect. Every other kind, including any added later, means that the attempt has not taken effect
+/// and never will.
+/// 
+/// Nodes of version 0.1.0 send no kind. If the kind is absent, the outcome is unknown exactly when
+/// the reason contains the words "may have taken effect".
+#[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RefusalKind(pub i32);
+
+impl RefusalKind {
+  /// The node stopped waiting for the write, which may or may not have taken effect. Read the key
+  /// before repeating a write that must not be applied twice.
+  pub const OUTCOME_UNKNOWN: RefusalKind = RefusalKind(1);
+  /// The node cannot serve the call at the moment. Try again later, or at another node.
+  pub const UNAVAILABLE: RefusalKind = RefusalKind(2);
+  /// A key, a value or the whole call is larger than the node accepts.
+  pub const OVER_LIMIT: RefusalKind = RefusalKind(3);
+  /// A replica has run out of memory or disk space.
+  pub const OUT_OF_SPACE: RefusalKind = RefusalKind(4);
+  /// This cluster does not support the operation, for example because it has legacy nodes.
+  pub const UNSUPPORTED: RefusalKind = RefusalKind(5);
+  /// The call is malformed, or an argument is out of range.
+  pub const INVALID: RefusalKind = RefusalKind(6);
+  /// The write was rolled back, for example because it raced with another. A new write may succeed.
+  pub const ABORTED: RefusalKind = RefusalKind(7);
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::OUTCOME_UNKNOWN,
+    Self::UNAVAILABLE,
+    Self::OVER_LIMIT,
+    Self::OUT_OF_SPACE,
+    Self::UNSUPPORTED,
+    Self::INVALID,
+    Self::ABORTED,
+  ];
+}
+
+impl TSerializable for RefusalKind {
+  #[allow(clippy::trivially_copy_pass_by_ref)]
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    o_prot.write_i32(self.0)
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RefusalKind> {
+    let enum_value = i_prot.read_i32()?;
+    Ok(RefusalKind::from(enum_value))
+  }
+}
+
+impl From<i32> for RefusalKind {
+  fn from(i: i32) -> Self {
+    match i {
+      1 => RefusalKind::OUTCOME_UNKNOWN,
+      2 => RefusalKind::UNAVAILABLE,
+      3 => RefusalKind::OVER_LIMIT,
+      4 => RefusalKind::OUT_OF_SPACE,
+      5 => RefusalKind::UNSUPPORTED,
+      6 => RefusalKind::INVALID,
+      7 => RefusalKind::ABORTED,
+      _ => RefusalKind(i)
+    }
+  }
+}
+
+impl From<&i32> for RefusalKind {
+  fn from(i: &i32) -> Self {
+    RefusalKind::from(*i)
+  }
+}
+
+impl From<RefusalKind> for i32 {
+  fn from(e: RefusalKind) -> i32 {
+    e.0
+  }
+}
+
+impl From<&RefusalKind> for i32 {
+  fn from(e: &RefusalKind) -> i32 {
+    e.0
+  }
+}
+
+/// How far a node has come in the rebalance to its current placement.
 #[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Phase(pub i32);
 
 impl Phase {
+  /// The node sends new writes to the replicas of the new placement too.
   pub const INSTALLED: Phase = Phase(0);
+  /// All writes that the node began under earlier placements have ended.
   pub const DRAINED: Phase = Phase(1);
+  /// The node has copied all keys that it replicates in the new placement.
   pub const SYNCED: Phase = Phase(2);
+  /// The node reads by the new placement.
   pub const SWITCHED: Phase = Phase(3);
+  /// All members have switched, so the rebalance is over.
   pub const SETTLED: Phase = Phase(4);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::INSTALLED,
@@ -92,16 +177,20 @@ impl From<&Phase> for i32 {
 // Refused
 //
 
-/// The call was refused, for this reason (text for a person).
+/// The node refused the call, or could not complete it. Check `kind` before you repeat a write. The
+/// exception describes this call only, and says nothing about earlier attempts of the same write.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Refused {
+  /// An explanation for people. Its wording may change between versions.
   pub reason: Option<String>,
+  pub kind: Option<RefusalKind>,
 }
 
 impl Refused {
   pub fn new<F1>(reason: F1) -> Refused where F1: Into<Option<String>> {
     Refused {
       reason: reason.into(),
+      kind: None,
     }
   }
 }
@@ -110,6 +199,7 @@ impl TSerializable for Refused {
   fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Refused> {
     i_prot.read_struct_begin()?;
     let mut f_1: Option<String> = Some("".to_owned());
+    let mut f_2: Option<RefusalKind> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -121,6 +211,10 @@ impl TSerializable for Refused {
           let val = i_prot.read_string()?;
           f_1 = Some(val);
         },
+        2 => {
+          let val = RefusalKind::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -130,6 +224,7 @@ impl TSerializable for Refused {
     i_prot.read_struct_end()?;
     let ret = Refused {
       reason: f_1,
+      kind: f_2,
     };
     Ok(ret)
   }
@@ -141,6 +236,11 @@ impl TSerializable for Refused {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.kind {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -150,6 +250,7 @@ impl Default for Refused {
   fn default() -> Self {
     Refused{
       reason: Some("".to_owned()),
+      kind: None,
     }
   }
 }
@@ -172,12 +273,12 @@ impl Display for Refused {
 // ReadResult
 //
 
-/// The result of a read. No value and version 0: the key was never written.
+/// The result of a read. A key that was never written has no value and version 0.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ReadResult {
   pub value: Option<Vec<u8>>,
   pub version: Option<i64>,
-  /// When the value expires, if it does: in milliseconds since 1970, by the clocks of most nodes.
+  /// When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes.
   pub expires_at: Option<i64>,
 }
 
@@ -264,126 +365,16 @@ impl Default for ReadResult {
 }
 
 //
-// KeyValue
-//
-
-/// A key with its value or, without a value, its tombstone.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct KeyValue {
-  /// Always present. Optional so that a missing field is not read as the empty key.
-  pub key: Option<Vec<u8>>,
-  pub value: Option<Vec<u8>>,
-  pub version: Option<i64>,
-  /// As in `ReadResult`.
-  pub expires_at: Option<i64>,
-}
-
-impl KeyValue {
-  pub fn new<F1, F2, F3, F4>(key: F1, value: F2, version: F3, expires_at: F4) -> KeyValue where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<i64>>, F4: Into<Option<i64>> {
-    KeyValue {
-      key: key.into(),
-      value: value.into(),
-      version: version.into(),
-      expires_at: expires_at.into(),
-    }
-  }
-}
-
-impl TSerializable for KeyValue {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<KeyValue> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<u8>> = None;
-    let mut f_2: Option<Vec<u8>> = None;
-    let mut f_3: Option<i64> = Some(0);
-    let mut f_4: Option<i64> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_bytes()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_bytes()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_i64()?;
-          f_4 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = KeyValue {
-      key: f_1,
-      value: f_2,
-      version: f_3,
-      expires_at: f_4,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.key {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for KeyValue {
-  fn default() -> Self {
-    KeyValue{
-      key: Some(Vec::new()),
-      value: Some(Vec::new()),
-      version: Some(0),
-      expires_at: Some(0),
-    }
-  }
-}
-
-//
 // WriteId
 //
 
-/// Names one write, however often it is sent: a random number of the process that made the
-/// name, and a number that it uses once.
+/// Identifies a write across all its attempts, so that a retry is not applied twice. Choose both
+/// numbers at random for each write.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct WriteId {
   pub origin: Option<i64>,
   pub number: Option<i64>,
-  /// In `recall_writes`: how long ago its first attempt began, in milliseconds.
+  /// Only in `recall_writes` and `pull_writes`: the age of the write in milliseconds.
   pub age: Option<i64>,
 }
 
@@ -473,27 +464,28 @@ impl Default for WriteId {
 // Write
 //
 
-/// A write.
+/// One write or deletion. Only `key` is needed.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Write {
-  /// Always present. Optional so that a missing field is not read as the empty key.
+  /// Must be set. It is declared optional so that a missing key is not read as the empty key.
   pub key: Option<Vec<u8>>,
-  /// Without a value the key is deleted.
+  /// The new value. If it is absent, the key is deleted.
   pub value: Option<Vec<u8>>,
-  /// The same in every attempt. Without it an attempt after a broken call can write twice.
+  /// Send the same id in every attempt. Without an id, a retry can apply the write twice.
   pub id: Option<WriteId>,
-  /// An earlier attempt, which another process got, may have taken effect.
+  /// True if an earlier attempt went to another process and may have taken effect there.
   pub is_retry: Option<bool>,
-  /// The write must not start later, by the callee's clock in milliseconds: its last known
-  /// time (see `PrimaryReply`) and what has passed since then. Without it a write with an id
-  /// takes longer, because the callee asks all others whether they know it.
+  /// The write must not start after this time, in milliseconds on the clock of the called node. To
+  /// estimate that clock, take `PrimaryReply.clock` and add the time since that reply. A write with
+  /// an id but no deadline is slower, because the node asks all members whether they know the id.
   pub deadline: Option<i64>,
-  /// When the first attempt started, or before, by the callee's clock. Without it a write with an
-  /// id takes longer after a change of the members: the callee asks all others.
+  /// A time at or before the start of the first attempt, on the same clock. Without it, a write with
+  /// an id is slower after a membership change, because the node asks all members about the id.
   pub started: Option<i64>,
-  /// Write only if the key has this version; 0: only if it has no value.
+  /// Write only if the key has this version. 0 means only if the key has no value.
   pub if_version: Option<i64>,
-  /// The value is deleted after so many milliseconds; 0: never. Refused beside nodes of the original.
+  /// The value expires after this many milliseconds. 0 means never. An expiry is refused while the
+  /// cluster has legacy nodes.
   pub ttl: Option<i64>,
 }
 
@@ -648,19 +640,22 @@ impl Default for Write {
 // WriteResult
 //
 
-/// The result of a write.
+/// The result of one write. Check `refused` first, then `differs`.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct WriteResult {
-  /// The version that was written; -1: the callee is not the primary of the key, and did
-  /// nothing; -2: the write is not finished, ask again with the same id.
+  /// The version that was written. The methods between nodes can also return -1 (the node is not
+  /// the key's primary and did nothing) and -2 (the write is pending; ask again with the same id).
   pub version: Option<i64>,
-  /// Was there a value before?
+  /// True if the key had a value before the write.
   pub existed: Option<bool>,
-  /// Why the write was refused, if it was. It has not taken effect and never will.
+  /// If present, the write was not acknowledged, and this is the explanation for people. Whether it
+  /// may have taken effect all the same depends on `refusal_kind`.
   pub refused: Option<String>,
-  /// The key has another version than the write depends on: nothing was written. `version` is the
-  /// one that the key has, 0 without a value; `existed`: has it a value?
+  /// True if nothing was written because the condition was not met. `version` is then the key's
+  /// current version (0 if it has no value), and `existed` says whether it has a value.
   pub differs: Option<bool>,
+  /// The kind of the refusal, if `refused` is present.
+  pub refusal_kind: Option<RefusalKind>,
 }
 
 impl WriteResult {
@@ -670,6 +665,7 @@ impl WriteResult {
       existed: existed.into(),
       refused: refused.into(),
       differs: differs.into(),
+      refusal_kind: None,
     }
   }
 }
@@ -681,6 +677,7 @@ impl TSerializable for WriteResult {
     let mut f_2: Option<bool> = Some(false);
     let mut f_3: Option<String> = None;
     let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<RefusalKind> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -704,6 +701,10 @@ impl TSerializable for WriteResult {
           let val = i_prot.read_bool()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = RefusalKind::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -716,6 +717,7 @@ impl TSerializable for WriteResult {
       existed: f_2,
       refused: f_3,
       differs: f_4,
+      refusal_kind: f_5,
     };
     Ok(ret)
   }
@@ -742,6 +744,11 @@ impl TSerializable for WriteResult {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.refusal_kind {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -754,36 +761,147 @@ impl Default for WriteResult {
       existed: Some(false),
       refused: Some("".to_owned()),
       differs: Some(false),
+      refusal_kind: None,
     }
   }
 }
 
 //
-// PrimaryReply
+// ListedKey
 //
 
-/// The results of writes at their primary.
+/// One key in a listing. Only keys that have a value are listed.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct PrimaryReply {
-  pub results: Option<Vec<WriteResult>>,
-  /// Milliseconds since the callee started.
-  pub clock: Option<i64>,
+pub struct ListedKey {
+  pub key: Vec<u8>,
+  /// The size of the value in bytes.
+  pub bytes: i64,
+  pub version: i64,
+  /// The value, if the caller asked for values.
+  pub value: Option<Vec<u8>>,
+  /// When the value expires, as in `ReadResult`.
+  pub expires_at: Option<i64>,
 }
 
-impl PrimaryReply {
-  pub fn new<F1, F2>(results: F1, clock: F2) -> PrimaryReply where F1: Into<Option<Vec<WriteResult>>>, F2: Into<Option<i64>> {
-    PrimaryReply {
-      results: results.into(),
-      clock: clock.into(),
+impl ListedKey {
+  pub fn new<F4, F5>(key: Vec<u8>, bytes: i64, version: i64, value: F4, expires_at: F5) -> ListedKey where F4: Into<Option<Vec<u8>>>, F5: Into<Option<i64>> {
+    ListedKey {
+      key,
+      bytes,
+      version,
+      value: value.into(),
+      expires_at: expires_at.into(),
     }
   }
 }
 
-impl TSerializable for PrimaryReply {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<PrimaryReply> {
+impl TSerializable for ListedKey {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ListedKey> {
     i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<WriteResult>> = Some(Vec::new());
-    let mut f_2: Option<i64> = Some(0);
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<Vec<u8>> = None;
+    let mut f_5: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bytes()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("ListedKey.key", &f_1)?;
+    verify_required_field_exists("ListedKey.bytes", &f_2)?;
+    verify_required_field_exists("ListedKey.version", &f_3)?;
+    let ret = ListedKey {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      bytes: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      version: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      value: f_4,
+      expires_at: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.bytes)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.version)?;
+    o_prot.write_field_end()?;
+    if let Some(ref fld_var) = self.value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.expires_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// KeyPage
+//
+
+/// One page of a listing, with the keys in byte order.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct KeyPage {
+  pub keys: Vec<ListedKey>,
+  /// The cursor for the next page. It is absent in the last page.
+  pub cursor: Option<Vec<u8>>,
+}
+
+impl KeyPage {
+  pub fn new<F2>(keys: Vec<ListedKey>, cursor: F2) -> KeyPage where F2: Into<Option<Vec<u8>>> {
+    KeyPage {
+      keys,
+      cursor: cursor.into(),
+    }
+  }
+}
+
+impl TSerializable for KeyPage {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<KeyPage> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<ListedKey>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -793,16 +911,16 @@ impl TSerializable for PrimaryReply {
       match field_id {
         1 => {
           let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
+          let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_0 = WriteResult::read_from_in_protocol(i_prot)?;
+            let list_elem_0 = ListedKey::read_from_in_protocol(i_prot)?;
             val.push(list_elem_0);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
         },
         2 => {
-          let val = i_prot.read_i64()?;
+          let val = i_prot.read_bytes()?;
           f_2 = Some(val);
         },
         _ => {
@@ -812,471 +930,30 @@ impl TSerializable for PrimaryReply {
       i_prot.read_field_end()?;
     }
     i_prot.read_struct_end()?;
-    let ret = PrimaryReply {
-      results: f_1,
-      clock: f_2,
+    verify_required_field_exists("KeyPage.keys", &f_1)?;
+    let ret = KeyPage {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      cursor: f_2,
     };
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.results {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
+    for e in &self.keys {
+      e.write_to_out_protocol(o_prot)?;
     }
-    if let Some(fld_var) = self.clock {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for PrimaryReply {
-  fn default() -> Self {
-    PrimaryReply{
-      results: Some(Vec::new()),
-      clock: Some(0),
-    }
-  }
-}
-
-//
-// Copy
-//
-
-/// A copy of a write for an owner of its key.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Copy {
-  /// Always present. Optional so that a missing field is not read as the empty key.
-  pub key: Option<Vec<u8>>,
-  pub value: Option<Vec<u8>>,
-  pub version: Option<i64>,
-  /// Numbers the writes that the sender coordinates.
-  pub sequence: Option<i64>,
-  /// Names the write, unless this copies what another process wrote.
-  pub id: Option<WriteId>,
-  /// Was there a value before?
-  pub existed: Option<bool>,
-  /// The write was given up. This copy restores what the key had before.
-  pub is_undo: Option<bool>,
-  /// The owner must keep it whether it has room or not.
-  pub must_keep: Option<bool>,
-  /// The write was not made, because the key has this version, which the owner may have.
-  pub differs: Option<bool>,
-  /// As in `ReadResult`.
-  pub expires_at: Option<i64>,
-  /// The write depends on this version. Those of other primaries in between were skipped.
-  pub replaces: Option<i64>,
-}
-
-impl Copy {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11>(key: F1, value: F2, version: F3, sequence: F4, id: F5, existed: F6, is_undo: F7, must_keep: F8, differs: F9, expires_at: F10, replaces: F11) -> Copy where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<WriteId>>, F6: Into<Option<bool>>, F7: Into<Option<bool>>, F8: Into<Option<bool>>, F9: Into<Option<bool>>, F10: Into<Option<i64>>, F11: Into<Option<i64>> {
-    Copy {
-      key: key.into(),
-      value: value.into(),
-      version: version.into(),
-      sequence: sequence.into(),
-      id: id.into(),
-      existed: existed.into(),
-      is_undo: is_undo.into(),
-      must_keep: must_keep.into(),
-      differs: differs.into(),
-      expires_at: expires_at.into(),
-      replaces: replaces.into(),
-    }
-  }
-}
-
-impl TSerializable for Copy {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Copy> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<u8>> = None;
-    let mut f_2: Option<Vec<u8>> = None;
-    let mut f_3: Option<i64> = Some(0);
-    let mut f_4: Option<i64> = Some(0);
-    let mut f_5: Option<WriteId> = None;
-    let mut f_6: Option<bool> = Some(false);
-    let mut f_7: Option<bool> = Some(false);
-    let mut f_8: Option<bool> = Some(false);
-    let mut f_9: Option<bool> = Some(false);
-    let mut f_10: Option<i64> = None;
-    let mut f_11: Option<i64> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_bytes()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_bytes()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_i64()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = WriteId::read_from_in_protocol(i_prot)?;
-          f_5 = Some(val);
-        },
-        6 => {
-          let val = i_prot.read_bool()?;
-          f_6 = Some(val);
-        },
-        7 => {
-          let val = i_prot.read_bool()?;
-          f_7 = Some(val);
-        },
-        8 => {
-          let val = i_prot.read_bool()?;
-          f_8 = Some(val);
-        },
-        9 => {
-          let val = i_prot.read_bool()?;
-          f_9 = Some(val);
-        },
-        10 => {
-          let val = i_prot.read_i64()?;
-          f_10 = Some(val);
-        },
-        11 => {
-          let val = i_prot.read_i64()?;
-          f_11 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Copy {
-      key: f_1,
-      value: f_2,
-      version: f_3,
-      sequence: f_4,
-      id: f_5,
-      existed: f_6,
-      is_undo: f_7,
-      must_keep: f_8,
-      differs: f_9,
-      expires_at: f_10,
-      replaces: f_11,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.key {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.value {
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    if let Some(ref fld_var) = self.cursor {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.sequence {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.existed {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_undo {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.must_keep {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.differs {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 9))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 10))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.replaces {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 11))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
-  }
-}
-
-impl Default for Copy {
-  fn default() -> Self {
-    Copy{
-      key: Some(Vec::new()),
-      value: Some(Vec::new()),
-      version: Some(0),
-      sequence: Some(0),
-      id: None,
-      existed: Some(false),
-      is_undo: Some(false),
-      must_keep: Some(false),
-      differs: Some(false),
-      expires_at: Some(0),
-      replaces: Some(0),
-    }
-  }
-}
-
-//
-// Rejection
-//
-
-/// A copy that an owner did not keep: its index among those sent, from 0, and why.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Rejection {
-  pub index: Option<i32>,
-  pub reason: Option<String>,
-  /// The owner has this version, which is larger.
-  pub newer: Option<i64>,
-  /// That entry, if its write is finished and the copy was one that must be kept: it takes the
-  /// place of a copy that is replayed.
-  pub finished: Option<ReadResult>,
-}
-
-impl Rejection {
-  pub fn new<F1, F2, F3, F4>(index: F1, reason: F2, newer: F3, finished: F4) -> Rejection where F1: Into<Option<i32>>, F2: Into<Option<String>>, F3: Into<Option<i64>>, F4: Into<Option<ReadResult>> {
-    Rejection {
-      index: index.into(),
-      reason: reason.into(),
-      newer: newer.into(),
-      finished: finished.into(),
-    }
-  }
-}
-
-impl TSerializable for Rejection {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Rejection> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<i32> = Some(0);
-    let mut f_2: Option<String> = Some("".to_owned());
-    let mut f_3: Option<i64> = None;
-    let mut f_4: Option<ReadResult> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_i32()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_string()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = ReadResult::read_from_in_protocol(i_prot)?;
-          f_4 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Rejection {
-      index: f_1,
-      reason: f_2,
-      newer: f_3,
-      finished: f_4,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(fld_var) = self.index {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
-      o_prot.write_i32(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.reason {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
-      o_prot.write_string(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.newer {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.finished {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Rejection {
-  fn default() -> Self {
-    Rejection{
-      index: Some(0),
-      reason: Some("".to_owned()),
-      newer: Some(0),
-      finished: None,
-    }
-  }
-}
-
-//
-// ReplicateResult
-//
-
-/// The result of `replicate`: the callee's current placement, and the copies it did not keep.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct ReplicateResult {
-  pub placement_id: Option<i64>,
-  pub rejections: Option<Vec<Rejection>>,
-  /// None was kept: the callee does not know the sender, or takes it for gone.
-  pub is_fenced: Option<bool>,
-}
-
-impl ReplicateResult {
-  pub fn new<F1, F2, F3>(placement_id: F1, rejections: F2, is_fenced: F3) -> ReplicateResult where F1: Into<Option<i64>>, F2: Into<Option<Vec<Rejection>>>, F3: Into<Option<bool>> {
-    ReplicateResult {
-      placement_id: placement_id.into(),
-      rejections: rejections.into(),
-      is_fenced: is_fenced.into(),
-    }
-  }
-}
-
-impl TSerializable for ReplicateResult {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ReplicateResult> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<i64> = Some(0);
-    let mut f_2: Option<Vec<Rejection>> = Some(Vec::new());
-    let mut f_3: Option<bool> = Some(false);
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_i64()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_1 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_1);
-          }
-          i_prot.read_list_end()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_bool()?;
-          f_3 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = ReplicateResult {
-      placement_id: f_1,
-      rejections: f_2,
-      is_fenced: f_3,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.rejections {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_fenced {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for ReplicateResult {
-  fn default() -> Self {
-    ReplicateResult{
-      placement_id: Some(0),
-      rejections: Some(Vec::new()),
-      is_fenced: Some(false),
-    }
   }
 }
 
@@ -1284,13 +961,13 @@ impl Default for ReplicateResult {
 // NodeId
 //
 
-/// One process: a location, and the incarnation with which the process became a member.
+/// Identifies one process: its address, and the incarnation with which it became a member.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct NodeId {
   pub location: Option<locator::Location>,
   pub generation: Option<i64>,
-  /// Copies of a key go to distinct zones: the first four bytes of the md5 of the process's tag `zone`,
-  /// if it has one.
+  /// The first four bytes of the MD5 of the node's tag `zone`, if it has that tag. The replicas of a
+  /// key are placed in different zones.
   pub zone: Option<i32>,
 }
 
@@ -1377,35 +1054,42 @@ impl Default for NodeId {
 }
 
 //
-// Saved
+// Topology
 //
 
-/// What a node has saved about itself.
+/// The members of the cluster, for clients that send each call straight to the key's primary.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Saved {
-  /// The processes whose keys it has.
-  pub lives: Option<Vec<NodeId>>,
-  /// The last placement by which it read.
-  pub placement: Option<Vec<NodeId>>,
-  pub settlement: Option<i64>,
+pub struct Topology {
+  /// The members of the node's current placement. Send a write to the key's primary among them.
+  pub members: Option<Vec<NodeId>>,
+  /// True if the ring has legacy nodes, which are not listed in `members`. The client must then let
+  /// a node route every call.
+  pub has_legacy: Option<bool>,
+  /// During a rebalance, the members of the earlier placement that still serves reads. Send a read
+  /// to the key's primary among them. The list is empty if reads use the current placement.
+  pub read_members: Option<Vec<NodeId>>,
+  /// The service type, followed by a slash and the cluster's id if it has one.
+  pub network: Option<String>,
 }
 
-impl Saved {
-  pub fn new<F1, F2, F3>(lives: F1, placement: F2, settlement: F3) -> Saved where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<i64>> {
-    Saved {
-      lives: lives.into(),
-      placement: placement.into(),
-      settlement: settlement.into(),
+impl Topology {
+  pub fn new<F1, F2, F3, F4>(members: F1, has_legacy: F2, read_members: F3, network: F4) -> Topology where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<bool>>, F3: Into<Option<Vec<NodeId>>>, F4: Into<Option<String>> {
+    Topology {
+      members: members.into(),
+      has_legacy: has_legacy.into(),
+      read_members: read_members.into(),
+      network: network.into(),
     }
   }
 }
 
-impl TSerializable for Saved {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Saved> {
+impl TSerializable for Topology {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Topology> {
     i_prot.read_struct_begin()?;
     let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_3: Option<i64> = Some(0);
+    let mut f_2: Option<bool> = Some(false);
+    let mut f_3: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_4: Option<String> = Some("".to_owned());
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -1414,6 +1098,20 @@ impl TSerializable for Saved {
       let field_id = field_id(&field_ident)?;
       match field_id {
         1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_1 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_1);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bool()?;
+          f_2 = Some(val);
+        },
+        3 => {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
@@ -1421,21 +1119,11 @@ impl TSerializable for Saved {
             val.push(list_elem_2);
           }
           i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_3 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_3);
-          }
-          i_prot.read_list_end()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
           f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_string()?;
+          f_4 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -1444,17 +1132,18 @@ impl TSerializable for Saved {
       i_prot.read_field_end()?;
     }
     i_prot.read_struct_end()?;
-    let ret = Saved {
-      lives: f_1,
-      placement: f_2,
-      settlement: f_3,
+    let ret = Topology {
+      members: f_1,
+      has_legacy: f_2,
+      read_members: f_3,
+      network: f_4,
     };
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.lives {
+    if let Some(ref fld_var) = self.members {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
@@ -1463,891 +1152,12 @@ impl TSerializable for Saved {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
-    if let Some(ref fld_var) = self.placement {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Saved {
-  fn default() -> Self {
-    Saved{
-      lives: Some(Vec::new()),
-      placement: Some(Vec::new()),
-      settlement: Some(0),
-    }
-  }
-}
-
-//
-// RebalanceStatus
-//
-
-/// What a node reports of its rebalance.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct RebalanceStatus {
-  pub sender: Option<NodeId>,
-  pub placement_id: Option<i64>,
-  pub phase: Option<Phase>,
-  pub admitted: Option<bool>,
-  /// The placement that reads use; absent before the history was adopted.
-  pub read_placement_id: Option<i64>,
-  /// All placements of the sender's history, oldest first.
-  pub placement_ids: Option<Vec<i64>>,
-  /// The receiver's generation, if the sender counts on the receiver.
-  pub seen_generation: Option<i64>,
-  /// Copies kept of each key; absent while unknown.
-  pub replicas: Option<i32>,
-  /// Larger in a status that was sent later.
-  pub sequence: Option<i64>,
-  /// The receiver is leaving, and the sender has gone on without it.
-  pub gave_up: Option<bool>,
-  /// In a split only the side with more than half of the members serves; absent while unknown.
-  pub stops_on_split: Option<bool>,
-  /// Larger for a later read placement.
-  pub settlement: Option<i64>,
-  /// What a node that is not admitted has in its directory; absent without one.
-  pub saved: Option<Saved>,
-  /// The operator does not want to wait for missing members.
-  pub is_forced: Option<bool>,
-  /// In place of `saved` if that has no placement yet. An older node could take it for the newest one.
-  pub saved_in_join: Option<Saved>,
-}
-
-impl RebalanceStatus {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, stops_on_split: F11, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F11: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>> {
-    RebalanceStatus {
-      sender: sender.into(),
-      placement_id: placement_id.into(),
-      phase: phase.into(),
-      admitted: admitted.into(),
-      read_placement_id: read_placement_id.into(),
-      placement_ids: placement_ids.into(),
-      seen_generation: seen_generation.into(),
-      replicas: replicas.into(),
-      sequence: sequence.into(),
-      gave_up: gave_up.into(),
-      stops_on_split: stops_on_split.into(),
-      settlement: settlement.into(),
-      saved: saved.into(),
-      is_forced: is_forced.into(),
-      saved_in_join: saved_in_join.into(),
-    }
-  }
-}
-
-impl TSerializable for RebalanceStatus {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RebalanceStatus> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<NodeId> = None;
-    let mut f_2: Option<i64> = Some(0);
-    let mut f_3: Option<Phase> = None;
-    let mut f_4: Option<bool> = Some(false);
-    let mut f_5: Option<i64> = None;
-    let mut f_6: Option<Vec<i64>> = Some(Vec::new());
-    let mut f_7: Option<i64> = None;
-    let mut f_8: Option<i32> = None;
-    let mut f_9: Option<i64> = Some(0);
-    let mut f_10: Option<bool> = Some(false);
-    let mut f_11: Option<bool> = None;
-    let mut f_12: Option<i64> = None;
-    let mut f_13: Option<Saved> = None;
-    let mut f_14: Option<bool> = None;
-    let mut f_15: Option<Saved> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = NodeId::read_from_in_protocol(i_prot)?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i64()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = Phase::read_from_in_protocol(i_prot)?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = i_prot.read_i64()?;
-          f_5 = Some(val);
-        },
-        6 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_4 = i_prot.read_i64()?;
-            val.push(list_elem_4);
-          }
-          i_prot.read_list_end()?;
-          f_6 = Some(val);
-        },
-        7 => {
-          let val = i_prot.read_i64()?;
-          f_7 = Some(val);
-        },
-        8 => {
-          let val = i_prot.read_i32()?;
-          f_8 = Some(val);
-        },
-        9 => {
-          let val = i_prot.read_i64()?;
-          f_9 = Some(val);
-        },
-        10 => {
-          let val = i_prot.read_bool()?;
-          f_10 = Some(val);
-        },
-        11 => {
-          let val = i_prot.read_bool()?;
-          f_11 = Some(val);
-        },
-        12 => {
-          let val = i_prot.read_i64()?;
-          f_12 = Some(val);
-        },
-        13 => {
-          let val = Saved::read_from_in_protocol(i_prot)?;
-          f_13 = Some(val);
-        },
-        14 => {
-          let val = i_prot.read_bool()?;
-          f_14 = Some(val);
-        },
-        15 => {
-          let val = Saved::read_from_in_protocol(i_prot)?;
-          f_15 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = RebalanceStatus {
-      sender: f_1,
-      placement_id: f_2,
-      phase: f_3,
-      admitted: f_4,
-      read_placement_id: f_5,
-      placement_ids: f_6,
-      seen_generation: f_7,
-      replicas: f_8,
-      sequence: f_9,
-      gave_up: f_10,
-      stops_on_split: f_11,
-      settlement: f_12,
-      saved: f_13,
-      is_forced: f_14,
-      saved_in_join: f_15,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.sender {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.phase {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.admitted {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+    if let Some(fld_var) = self.has_legacy {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 2))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.read_placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.placement_ids {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
-      for e in fld_var {
-        o_prot.write_i64(*e)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.seen_generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.replicas {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 8))?;
-      o_prot.write_i32(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.sequence {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 9))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.gave_up {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 10))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 11))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 12))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.saved {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 13))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_forced {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.saved_in_join {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 15))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for RebalanceStatus {
-  fn default() -> Self {
-    RebalanceStatus{
-      sender: None,
-      placement_id: Some(0),
-      phase: None,
-      admitted: Some(false),
-      read_placement_id: Some(0),
-      placement_ids: Some(Vec::new()),
-      seen_generation: Some(0),
-      replicas: Some(0),
-      sequence: Some(0),
-      gave_up: Some(false),
-      stops_on_split: Some(false),
-      settlement: Some(0),
-      saved: None,
-      is_forced: Some(false),
-      saved_in_join: None,
-    }
-  }
-}
-
-//
-// PlacementHistory
-//
-
-/// The placements of an admitted node, oldest first.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct PlacementHistory {
-  pub placements: Option<Vec<Vec<NodeId>>>,
-  pub read_placement_id: Option<i64>,
-  pub replicas: Option<i32>,
-  pub stops_on_split: Option<bool>,
-  pub settlement: Option<i64>,
-  /// The network was restored from what these processes have saved.
-  pub restored: Option<Vec<NodeId>>,
-  /// The settlement of that placement. 0 if the network did not wait for all that it needed.
-  pub restored_settlement: Option<i64>,
-  /// The generation of the process that began it, which tells the time.
-  pub restored_at: Option<i64>,
-}
-
-impl PlacementHistory {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8>(placements: F1, read_placement_id: F2, replicas: F3, stops_on_split: F4, settlement: F5, restored: F6, restored_settlement: F7, restored_at: F8) -> PlacementHistory where F1: Into<Option<Vec<Vec<NodeId>>>>, F2: Into<Option<i64>>, F3: Into<Option<i32>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<NodeId>>>, F7: Into<Option<i64>>, F8: Into<Option<i64>> {
-    PlacementHistory {
-      placements: placements.into(),
-      read_placement_id: read_placement_id.into(),
-      replicas: replicas.into(),
-      stops_on_split: stops_on_split.into(),
-      settlement: settlement.into(),
-      restored: restored.into(),
-      restored_settlement: restored_settlement.into(),
-      restored_at: restored_at.into(),
-    }
-  }
-}
-
-impl TSerializable for PlacementHistory {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<PlacementHistory> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<Vec<NodeId>>> = Some(Vec::new());
-    let mut f_2: Option<i64> = Some(0);
-    let mut f_3: Option<i32> = Some(0);
-    let mut f_4: Option<bool> = Some(false);
-    let mut f_5: Option<i64> = None;
-    let mut f_6: Option<Vec<NodeId>> = None;
-    let mut f_7: Option<i64> = None;
-    let mut f_8: Option<i64> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_5: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-            for _ in 0..list_ident.size {
-              let list_elem_6 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_5.push(list_elem_6);
-            }
-            i_prot.read_list_end()?;
-            val.push(list_elem_5);
-          }
-          i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i64()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i32()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = i_prot.read_i64()?;
-          f_5 = Some(val);
-        },
-        6 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_7 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_7);
-          }
-          i_prot.read_list_end()?;
-          f_6 = Some(val);
-        },
-        7 => {
-          let val = i_prot.read_i64()?;
-          f_7 = Some(val);
-        },
-        8 => {
-          let val = i_prot.read_i64()?;
-          f_8 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = PlacementHistory {
-      placements: f_1,
-      read_placement_id: f_2,
-      replicas: f_3,
-      stops_on_split: f_4,
-      settlement: f_5,
-      restored: f_6,
-      restored_settlement: f_7,
-      restored_at: f_8,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.placements {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::List, fld_var.len() as i32))?;
-      for e in fld_var {
-        o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, e.len() as i32))?;
-        for e in e {
-          e.write_to_out_protocol(o_prot)?;
-        }
-        o_prot.write_list_end()?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.read_placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.replicas {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
-      o_prot.write_i32(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.restored {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.restored_settlement {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.restored_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for PlacementHistory {
-  fn default() -> Self {
-    PlacementHistory{
-      placements: Some(Vec::new()),
-      read_placement_id: Some(0),
-      replicas: Some(0),
-      stops_on_split: Some(false),
-      settlement: Some(0),
-      restored: Some(Vec::new()),
-      restored_settlement: Some(0),
-      restored_at: Some(0),
-    }
-  }
-}
-
-//
-// StatusReply
-//
-
-/// The reply to a status: the callee's own, and its history if it was asked for.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct StatusReply {
-  pub status: Option<RebalanceStatus>,
-  pub history: Option<PlacementHistory>,
-}
-
-impl StatusReply {
-  pub fn new<F1, F2>(status: F1, history: F2) -> StatusReply where F1: Into<Option<RebalanceStatus>>, F2: Into<Option<PlacementHistory>> {
-    StatusReply {
-      status: status.into(),
-      history: history.into(),
-    }
-  }
-}
-
-impl TSerializable for StatusReply {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StatusReply> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<RebalanceStatus> = None;
-    let mut f_2: Option<PlacementHistory> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = RebalanceStatus::read_from_in_protocol(i_prot)?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = PlacementHistory::read_from_in_protocol(i_prot)?;
-          f_2 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = StatusReply {
-      status: f_1,
-      history: f_2,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.status {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.history {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for StatusReply {
-  fn default() -> Self {
-    StatusReply{
-      status: None,
-      history: None,
-    }
-  }
-}
-
-//
-// Seat
-//
-
-/// A member of a store that stops in splits.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Seat {
-  /// A random number: of its data directory if it `is_durable`, else of its process.
-  pub voter: Option<i64>,
-  pub node: Option<NodeId>,
-  pub is_durable: Option<bool>,
-  /// It votes, but is not in the placement.
-  pub is_leaving: Option<bool>,
-}
-
-impl Seat {
-  pub fn new<F1, F2, F3, F4>(voter: F1, node: F2, is_durable: F3, is_leaving: F4) -> Seat where F1: Into<Option<i64>>, F2: Into<Option<NodeId>>, F3: Into<Option<bool>>, F4: Into<Option<bool>> {
-    Seat {
-      voter: voter.into(),
-      node: node.into(),
-      is_durable: is_durable.into(),
-      is_leaving: is_leaving.into(),
-    }
-  }
-}
-
-impl TSerializable for Seat {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Seat> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<i64> = Some(0);
-    let mut f_2: Option<NodeId> = None;
-    let mut f_3: Option<bool> = Some(false);
-    let mut f_4: Option<bool> = Some(false);
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_i64()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = NodeId::read_from_in_protocol(i_prot)?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_bool()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Seat {
-      voter: f_1,
-      node: f_2,
-      is_durable: f_3,
-      is_leaving: f_4,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(fld_var) = self.voter {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.node {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_durable {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_leaving {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Seat {
-  fn default() -> Self {
-    Seat{
-      voter: Some(0),
-      node: None,
-      is_durable: Some(false),
-      is_leaving: Some(false),
-    }
-  }
-}
-
-//
-// Stamp
-//
-
-/// Orders configurations, field by field. Voters are compared without a sign.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Stamp {
-  pub era: Option<i64>,
-  pub epoch: Option<i64>,
-  pub founder: Option<i64>,
-}
-
-impl Stamp {
-  pub fn new<F1, F2, F3>(era: F1, epoch: F2, founder: F3) -> Stamp where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>> {
-    Stamp {
-      era: era.into(),
-      epoch: epoch.into(),
-      founder: founder.into(),
-    }
-  }
-}
-
-impl TSerializable for Stamp {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Stamp> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<i64> = Some(0);
-    let mut f_2: Option<i64> = Some(0);
-    let mut f_3: Option<i64> = Some(0);
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_i64()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i64()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Stamp {
-      era: f_1,
-      epoch: f_2,
-      founder: f_3,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(fld_var) = self.era {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.epoch {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.founder {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Stamp {
-  fn default() -> Self {
-    Stamp{
-      era: Some(0),
-      epoch: Some(0),
-      founder: Some(0),
-    }
-  }
-}
-
-//
-// Configuration
-//
-
-/// The members of one epoch, which choose the next ones. Without seats, placements follow gossip.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Configuration {
-  pub stamp: Option<Stamp>,
-  pub seats: Option<Vec<Seat>>,
-  /// Dropped since the store was last settled; they may return with keys.
-  pub absent: Option<Vec<Seat>>,
-}
-
-impl Configuration {
-  pub fn new<F1, F2, F3>(stamp: F1, seats: F2, absent: F3) -> Configuration where F1: Into<Option<Stamp>>, F2: Into<Option<Vec<Seat>>>, F3: Into<Option<Vec<Seat>>> {
-    Configuration {
-      stamp: stamp.into(),
-      seats: seats.into(),
-      absent: absent.into(),
-    }
-  }
-}
-
-impl TSerializable for Configuration {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Configuration> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Stamp> = None;
-    let mut f_2: Option<Vec<Seat>> = Some(Vec::new());
-    let mut f_3: Option<Vec<Seat>> = Some(Vec::new());
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = Stamp::read_from_in_protocol(i_prot)?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_8 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_8);
-          }
-          i_prot.read_list_end()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_9 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_9);
-          }
-          i_prot.read_list_end()?;
-          f_3 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Configuration {
-      stamp: f_1,
-      seats: f_2,
-      absent: f_3,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.stamp {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.seats {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.absent {
+    if let Some(ref fld_var) = self.read_members {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
@@ -2356,45 +1166,52 @@ impl TSerializable for Configuration {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
 }
 
-impl Default for Configuration {
+impl Default for Topology {
   fn default() -> Self {
-    Configuration{
-      stamp: None,
-      seats: Some(Vec::new()),
-      absent: Some(Vec::new()),
+    Topology{
+      members: Some(Vec::new()),
+      has_legacy: Some(false),
+      read_members: Some(Vec::new()),
+      network: Some("".to_owned()),
     }
   }
 }
 
 //
-// Ballot
+// PrimaryReply
 //
 
-/// Orders the attempts to choose a configuration.
+/// The results of writes that were sent to their primary.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Ballot {
-  pub round: Option<i64>,
-  pub voter: Option<i64>,
+pub struct PrimaryReply {
+  pub results: Option<Vec<WriteResult>>,
+  /// The node's clock: the milliseconds since its process started.
+  pub clock: Option<i64>,
 }
 
-impl Ballot {
-  pub fn new<F1, F2>(round: F1, voter: F2) -> Ballot where F1: Into<Option<i64>>, F2: Into<Option<i64>> {
-    Ballot {
-      round: round.into(),
-      voter: voter.into(),
+impl PrimaryReply {
+  pub fn new<F1, F2>(results: F1, clock: F2) -> PrimaryReply where F1: Into<Option<Vec<WriteResult>>>, F2: Into<Option<i64>> {
+    PrimaryReply {
+      results: results.into(),
+      clock: clock.into(),
     }
   }
 }
 
-impl TSerializable for Ballot {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Ballot> {
+impl TSerializable for PrimaryReply {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<PrimaryReply> {
     i_prot.read_struct_begin()?;
-    let mut f_1: Option<i64> = Some(0);
+    let mut f_1: Option<Vec<WriteResult>> = Some(Vec::new());
     let mut f_2: Option<i64> = Some(0);
     loop {
       let field_ident = i_prot.read_field_begin()?;
@@ -2404,7 +1221,13 @@ impl TSerializable for Ballot {
       let field_id = field_id(&field_ident)?;
       match field_id {
         1 => {
-          let val = i_prot.read_i64()?;
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_3 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_3);
+          }
+          i_prot.read_list_end()?;
           f_1 = Some(val);
         },
         2 => {
@@ -2418,21 +1241,25 @@ impl TSerializable for Ballot {
       i_prot.read_field_end()?;
     }
     i_prot.read_struct_end()?;
-    let ret = Ballot {
-      round: f_1,
-      voter: f_2,
+    let ret = PrimaryReply {
+      results: f_1,
+      clock: f_2,
     };
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(fld_var) = self.round {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
-      o_prot.write_i64(fld_var)?;
+    if let Some(ref fld_var) = self.results {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.voter {
+    if let Some(fld_var) = self.clock {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
@@ -2442,536 +1269,11 @@ impl TSerializable for Ballot {
   }
 }
 
-impl Default for Ballot {
+impl Default for PrimaryReply {
   fn default() -> Self {
-    Ballot{
-      round: Some(0),
-      voter: Some(0),
-    }
-  }
-}
-
-//
-// Vote
-//
-
-/// A member's state in the Paxos that chooses the next configuration.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Vote {
-  pub promised: Option<Ballot>,
-  pub accepted_in: Option<Ballot>,
-  pub accepted: Option<Configuration>,
-}
-
-impl Vote {
-  pub fn new<F1, F2, F3>(promised: F1, accepted_in: F2, accepted: F3) -> Vote where F1: Into<Option<Ballot>>, F2: Into<Option<Ballot>>, F3: Into<Option<Configuration>> {
-    Vote {
-      promised: promised.into(),
-      accepted_in: accepted_in.into(),
-      accepted: accepted.into(),
-    }
-  }
-}
-
-impl TSerializable for Vote {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Vote> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Ballot> = None;
-    let mut f_2: Option<Ballot> = None;
-    let mut f_3: Option<Configuration> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = Ballot::read_from_in_protocol(i_prot)?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = Ballot::read_from_in_protocol(i_prot)?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = Configuration::read_from_in_protocol(i_prot)?;
-          f_3 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Vote {
-      promised: f_1,
-      accepted_in: f_2,
-      accepted: f_3,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.promised {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.accepted_in {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.accepted {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Vote {
-  fn default() -> Self {
-    Vote{
-      promised: None,
-      accepted_in: None,
-      accepted: None,
-    }
-  }
-}
-
-//
-// Report
-//
-
-/// A node's part in the consensus. Fields from 7 on are about the configuration of `stamp`.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Report {
-  pub network: Option<String>,
-  /// The seat that the sender has or wants.
-  pub sender: Option<Seat>,
-  /// The generation of its record in the membership.
-  pub gossip_generation: Option<i64>,
-  /// Its process ends.
-  pub is_goodbye: Option<bool>,
-  pub stamp: Option<Stamp>,
-  /// Absent if the receiver is known to have it.
-  pub configuration: Option<Configuration>,
-  pub vote: Option<Vote>,
-  /// The sender's grants have expired to all whom the accepted configuration drops.
-  pub vote_counts: Option<bool>,
-  /// Voters with which it has had no contact for long.
-  pub unheard: Option<Vec<i64>>,
-  /// Processes that have ended, and whose voters may return.
-  pub exited: Option<Vec<NodeId>>,
-  /// Processes that have ended with their voters.
-  pub lost: Option<Vec<NodeId>>,
-  /// Members that an operator has declared gone.
-  pub declared: Option<Vec<NodeId>>,
-  /// While placements follow gossip: the last one in which the sender has served.
-  pub served: Option<Vec<NodeId>>,
-  /// In a reply: the caller may count on the sender for two seconds from its call.
-  pub grants: Option<bool>,
-}
-
-impl Report {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>> {
-    Report {
-      network: network.into(),
-      sender: sender.into(),
-      gossip_generation: gossip_generation.into(),
-      is_goodbye: is_goodbye.into(),
-      stamp: stamp.into(),
-      configuration: configuration.into(),
-      vote: vote.into(),
-      vote_counts: vote_counts.into(),
-      unheard: unheard.into(),
-      exited: exited.into(),
-      lost: lost.into(),
-      declared: declared.into(),
-      served: served.into(),
-      grants: grants.into(),
-    }
-  }
-}
-
-impl TSerializable for Report {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Report> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<String> = Some("".to_owned());
-    let mut f_2: Option<Seat> = None;
-    let mut f_3: Option<i64> = Some(0);
-    let mut f_4: Option<bool> = Some(false);
-    let mut f_5: Option<Stamp> = None;
-    let mut f_6: Option<Configuration> = None;
-    let mut f_7: Option<Vote> = None;
-    let mut f_8: Option<bool> = Some(false);
-    let mut f_9: Option<Vec<i64>> = Some(Vec::new());
-    let mut f_10: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_11: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_12: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_13: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_14: Option<bool> = Some(false);
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_string()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = Seat::read_from_in_protocol(i_prot)?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = Stamp::read_from_in_protocol(i_prot)?;
-          f_5 = Some(val);
-        },
-        6 => {
-          let val = Configuration::read_from_in_protocol(i_prot)?;
-          f_6 = Some(val);
-        },
-        7 => {
-          let val = Vote::read_from_in_protocol(i_prot)?;
-          f_7 = Some(val);
-        },
-        8 => {
-          let val = i_prot.read_bool()?;
-          f_8 = Some(val);
-        },
-        9 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_10 = i_prot.read_i64()?;
-            val.push(list_elem_10);
-          }
-          i_prot.read_list_end()?;
-          f_9 = Some(val);
-        },
-        10 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_11 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_11);
-          }
-          i_prot.read_list_end()?;
-          f_10 = Some(val);
-        },
-        11 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_12 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_12);
-          }
-          i_prot.read_list_end()?;
-          f_11 = Some(val);
-        },
-        12 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
-          }
-          i_prot.read_list_end()?;
-          f_12 = Some(val);
-        },
-        13 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_14);
-          }
-          i_prot.read_list_end()?;
-          f_13 = Some(val);
-        },
-        14 => {
-          let val = i_prot.read_bool()?;
-          f_14 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Report {
-      network: f_1,
-      sender: f_2,
-      gossip_generation: f_3,
-      is_goodbye: f_4,
-      stamp: f_5,
-      configuration: f_6,
-      vote: f_7,
-      vote_counts: f_8,
-      unheard: f_9,
-      exited: f_10,
-      lost: f_11,
-      declared: f_12,
-      served: f_13,
-      grants: f_14,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-      o_prot.write_string(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.sender {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.gossip_generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_goodbye {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.stamp {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.configuration {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 6))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.vote {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 7))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.vote_counts {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.unheard {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 9))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
-      for e in fld_var {
-        o_prot.write_i64(*e)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.exited {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 10))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.lost {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 11))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.declared {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 12))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.served {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 13))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.grants {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Report {
-  fn default() -> Self {
-    Report{
-      network: Some("".to_owned()),
-      sender: None,
-      gossip_generation: Some(0),
-      is_goodbye: Some(false),
-      stamp: None,
-      configuration: None,
-      vote: None,
-      vote_counts: Some(false),
-      unheard: Some(Vec::new()),
-      exited: Some(Vec::new()),
-      lost: Some(Vec::new()),
-      declared: Some(Vec::new()),
-      served: Some(Vec::new()),
-      grants: Some(false),
-    }
-  }
-}
-
-//
-// Promises
-//
-
-/// The file `promises` of a data directory.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Promises {
-  pub network: Option<String>,
-  pub voter: Option<i64>,
-  pub generation: Option<i64>,
-  pub configuration: Option<Configuration>,
-  pub vote: Option<Vote>,
-}
-
-impl Promises {
-  pub fn new<F1, F2, F3, F4, F5>(network: F1, voter: F2, generation: F3, configuration: F4, vote: F5) -> Promises where F1: Into<Option<String>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<Configuration>>, F5: Into<Option<Vote>> {
-    Promises {
-      network: network.into(),
-      voter: voter.into(),
-      generation: generation.into(),
-      configuration: configuration.into(),
-      vote: vote.into(),
-    }
-  }
-}
-
-impl TSerializable for Promises {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Promises> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<String> = Some("".to_owned());
-    let mut f_2: Option<i64> = Some(0);
-    let mut f_3: Option<i64> = Some(0);
-    let mut f_4: Option<Configuration> = None;
-    let mut f_5: Option<Vote> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_string()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i64()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = Configuration::read_from_in_protocol(i_prot)?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = Vote::read_from_in_protocol(i_prot)?;
-          f_5 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Promises {
-      network: f_1,
-      voter: f_2,
-      generation: f_3,
-      configuration: f_4,
-      vote: f_5,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-      o_prot.write_string(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.voter {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.generation {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.configuration {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.vote {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Promises {
-  fn default() -> Self {
-    Promises{
-      network: Some("".to_owned()),
-      voter: Some(0),
-      generation: Some(0),
-      configuration: None,
-      vote: None,
+    PrimaryReply{
+      results: Some(Vec::new()),
+      clock: Some(0),
     }
   }
 }
@@ -2980,8 +1282,8 @@ impl Default for Promises {
 // Cursor
 //
 
-/// Where the copying of a table resumes: in this stripe, after this key of it. Keys are
-/// ordered by their points, those of one point by their bytes.
+/// A position in a node's table: in this stripe, after this key. Within a stripe, keys are ordered by
+/// their points on the ring, and keys with the same point are in byte order.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Cursor {
   pub stripe: Option<i32>,
@@ -3058,46 +1360,33 @@ impl Default for Cursor {
 }
 
 //
-// Pull
+// KeyRange
 //
 
-/// A request for a page of the keys that the puller owns.
+/// The keys that start with `prefix`, from `first` (inclusive) up to `limit` (exclusive, if set).
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Pull {
-  pub puller: Option<NodeId>,
-  pub placement_id: Option<i64>,
-  /// The placement in which the puller holds what it owns, if there is one.
-  pub read_placement_id: Option<i64>,
-  /// Processes that the puller takes for down.
-  pub down: Option<Vec<NodeId>>,
-  pub cursor: Option<Cursor>,
-  /// Digests of what the puller has in that stripe, one for each of its buckets. Then the page ends
-  /// with the stripe.
-  pub digests: Option<Vec<i64>>,
+pub struct KeyRange {
+  pub prefix: Option<Vec<u8>>,
+  pub first: Option<Vec<u8>>,
+  pub limit: Option<Vec<u8>>,
 }
 
-impl Pull {
-  pub fn new<F1, F2, F3, F4, F5, F6>(puller: F1, placement_id: F2, read_placement_id: F3, down: F4, cursor: F5, digests: F6) -> Pull where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<Vec<NodeId>>>, F5: Into<Option<Cursor>>, F6: Into<Option<Vec<i64>>> {
-    Pull {
-      puller: puller.into(),
-      placement_id: placement_id.into(),
-      read_placement_id: read_placement_id.into(),
-      down: down.into(),
-      cursor: cursor.into(),
-      digests: digests.into(),
+impl KeyRange {
+  pub fn new<F1, F2, F3>(prefix: F1, first: F2, limit: F3) -> KeyRange where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<Vec<u8>>> {
+    KeyRange {
+      prefix: prefix.into(),
+      first: first.into(),
+      limit: limit.into(),
     }
   }
 }
 
-impl TSerializable for Pull {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Pull> {
+impl TSerializable for KeyRange {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<KeyRange> {
     i_prot.read_struct_begin()?;
-    let mut f_1: Option<NodeId> = None;
-    let mut f_2: Option<i64> = Some(0);
-    let mut f_3: Option<i64> = None;
-    let mut f_4: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_5: Option<Cursor> = None;
-    let mut f_6: Option<Vec<i64>> = None;
+    let mut f_1: Option<Vec<u8>> = Some(Vec::new());
+    let mut f_2: Option<Vec<u8>> = Some(Vec::new());
+    let mut f_3: Option<Vec<u8>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3106,40 +1395,16 @@ impl TSerializable for Pull {
       let field_id = field_id(&field_ident)?;
       match field_id {
         1 => {
-          let val = NodeId::read_from_in_protocol(i_prot)?;
+          let val = i_prot.read_bytes()?;
           f_1 = Some(val);
         },
         2 => {
-          let val = i_prot.read_i64()?;
+          let val = i_prot.read_bytes()?;
           f_2 = Some(val);
         },
         3 => {
-          let val = i_prot.read_i64()?;
+          let val = i_prot.read_bytes()?;
           f_3 = Some(val);
-        },
-        4 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
-          }
-          i_prot.read_list_end()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = Cursor::read_from_in_protocol(i_prot)?;
-          f_5 = Some(val);
-        },
-        6 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_16 = i_prot.read_i64()?;
-            val.push(list_elem_16);
-          }
-          i_prot.read_list_end()?;
-          f_6 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -3148,55 +1413,29 @@ impl TSerializable for Pull {
       i_prot.read_field_end()?;
     }
     i_prot.read_struct_end()?;
-    let ret = Pull {
-      puller: f_1,
-      placement_id: f_2,
-      read_placement_id: f_3,
-      down: f_4,
-      cursor: f_5,
-      digests: f_6,
+    let ret = KeyRange {
+      prefix: f_1,
+      first: f_2,
+      limit: f_3,
     };
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.puller {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
+    if let Some(ref fld_var) = self.prefix {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
+    if let Some(ref fld_var) = self.first {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.read_placement_id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.down {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.cursor {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.digests {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
-      for e in fld_var {
-        o_prot.write_i64(*e)?;
-      }
-      o_prot.write_list_end()?;
+    if let Some(ref fld_var) = self.limit {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
+      o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -3204,52 +1443,46 @@ impl TSerializable for Pull {
   }
 }
 
-impl Default for Pull {
+impl Default for KeyRange {
   fn default() -> Self {
-    Pull{
-      puller: None,
-      placement_id: Some(0),
-      read_placement_id: Some(0),
-      down: Some(Vec::new()),
-      cursor: None,
-      digests: Some(Vec::new()),
+    KeyRange{
+      prefix: Some(Vec::new()),
+      first: Some(Vec::new()),
+      limit: Some(Vec::new()),
     }
   }
 }
 
 //
-// Page
+// ScannedKeys
 //
 
-/// Some keys that the puller owns. Without `next_page`, the last page.
+/// One page of a scan, in the order of `Cursor`.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Page {
-  pub pairs: Option<Vec<KeyValue>>,
+pub struct ScannedKeys {
+  pub keys: Vec<ListedKey>,
+  /// The cursor for the next page. It is absent in the last page.
   pub next_page: Option<Cursor>,
-  /// The source is busy with clients: pull slowly.
-  pub busy: Option<bool>,
-  /// Buckets of the stripe in which the callee has the same as the puller.
-  pub same: Option<Vec<i32>>,
+  /// True if the node is busy with clients. The caller should pause between pages.
+  pub busy: bool,
 }
 
-impl Page {
-  pub fn new<F1, F2, F3, F4>(pairs: F1, next_page: F2, busy: F3, same: F4) -> Page where F1: Into<Option<Vec<KeyValue>>>, F2: Into<Option<Cursor>>, F3: Into<Option<bool>>, F4: Into<Option<Vec<i32>>> {
-    Page {
-      pairs: pairs.into(),
+impl ScannedKeys {
+  pub fn new<F2>(keys: Vec<ListedKey>, next_page: F2, busy: bool) -> ScannedKeys where F2: Into<Option<Cursor>> {
+    ScannedKeys {
+      keys,
       next_page: next_page.into(),
-      busy: busy.into(),
-      same: same.into(),
+      busy,
     }
   }
 }
 
-impl TSerializable for Page {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Page> {
+impl TSerializable for ScannedKeys {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ScannedKeys> {
     i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<KeyValue>> = Some(Vec::new());
+    let mut f_1: Option<Vec<ListedKey>> = None;
     let mut f_2: Option<Cursor> = None;
-    let mut f_3: Option<bool> = Some(false);
-    let mut f_4: Option<Vec<i32>> = None;
+    let mut f_3: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3259,10 +1492,10 @@ impl TSerializable for Page {
       match field_id {
         1 => {
           let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
+          let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_4 = ListedKey::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_4);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3275,16 +1508,6 @@ impl TSerializable for Page {
           let val = i_prot.read_bool()?;
           f_3 = Some(val);
         },
-        4 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_18 = i_prot.read_i32()?;
-            val.push(list_elem_18);
-          }
-          i_prot.read_list_end()?;
-          f_4 = Some(val);
-        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3292,336 +1515,35 @@ impl TSerializable for Page {
       i_prot.read_field_end()?;
     }
     i_prot.read_struct_end()?;
-    let ret = Page {
-      pairs: f_1,
+    verify_required_field_exists("ScannedKeys.keys", &f_1)?;
+    verify_required_field_exists("ScannedKeys.busy", &f_3)?;
+    let ret = ScannedKeys {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
       next_page: f_2,
-      busy: f_3,
-      same: f_4,
+      busy: f_3.expect("auto-generated code should have checked for presence of required fields"),
     };
     Ok(ret)
   }
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.pairs {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
+    for e in &self.keys {
+      e.write_to_out_protocol(o_prot)?;
     }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
     if let Some(ref fld_var) = self.next_page {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.busy {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.same {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::I32, fld_var.len() as i32))?;
-      for e in fld_var {
-        o_prot.write_i32(*e)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+    o_prot.write_bool(self.busy)?;
+    o_prot.write_field_end()?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
-  }
-}
-
-impl Default for Page {
-  fn default() -> Self {
-    Page{
-      pairs: Some(Vec::new()),
-      next_page: None,
-      busy: Some(false),
-      same: Some(Vec::new()),
-    }
-  }
-}
-
-//
-// RecentWrite
-//
-
-/// What became of a recent write.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct RecentWrite {
-  /// With its age: how long ago that became known.
-  pub id: Option<WriteId>,
-  /// The place of its key on the ring: the first four bytes of the key's md5.
-  pub point: Option<i32>,
-  /// As in `WriteResult`.
-  pub version: Option<i64>,
-  pub existed: Option<bool>,
-  pub differs: Option<bool>,
-  /// It was given up, and what the key had before was restored.
-  pub is_undone: Option<bool>,
-  /// The callee has it from its disk, and the network starts again: the write has taken effect if
-  /// its key still has that version when the puller has all keys.
-  pub is_from_disk: Option<bool>,
-}
-
-impl RecentWrite {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7>(id: F1, point: F2, version: F3, existed: F4, differs: F5, is_undone: F6, is_from_disk: F7) -> RecentWrite where F1: Into<Option<WriteId>>, F2: Into<Option<i32>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<bool>>, F6: Into<Option<bool>>, F7: Into<Option<bool>> {
-    RecentWrite {
-      id: id.into(),
-      point: point.into(),
-      version: version.into(),
-      existed: existed.into(),
-      differs: differs.into(),
-      is_undone: is_undone.into(),
-      is_from_disk: is_from_disk.into(),
-    }
-  }
-}
-
-impl TSerializable for RecentWrite {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RecentWrite> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<WriteId> = None;
-    let mut f_2: Option<i32> = Some(0);
-    let mut f_3: Option<i64> = Some(0);
-    let mut f_4: Option<bool> = Some(false);
-    let mut f_5: Option<bool> = Some(false);
-    let mut f_6: Option<bool> = Some(false);
-    let mut f_7: Option<bool> = Some(false);
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = WriteId::read_from_in_protocol(i_prot)?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i32()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = i_prot.read_bool()?;
-          f_5 = Some(val);
-        },
-        6 => {
-          let val = i_prot.read_bool()?;
-          f_6 = Some(val);
-        },
-        7 => {
-          let val = i_prot.read_bool()?;
-          f_7 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = RecentWrite {
-      id: f_1,
-      point: f_2,
-      version: f_3,
-      existed: f_4,
-      differs: f_5,
-      is_undone: f_6,
-      is_from_disk: f_7,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.id {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.point {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
-      o_prot.write_i32(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.version {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.existed {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.differs {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_undone {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.is_from_disk {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for RecentWrite {
-  fn default() -> Self {
-    RecentWrite{
-      id: None,
-      point: Some(0),
-      version: Some(0),
-      existed: Some(false),
-      differs: Some(false),
-      is_undone: Some(false),
-      is_from_disk: Some(false),
-    }
-  }
-}
-
-//
-// RecentWrites
-//
-
-/// What became of recent writes of keys that the puller owns.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct RecentWrites {
-  pub writes: Option<Vec<RecentWrite>>,
-  /// Where the next ones start. Absent with the last ones.
-  pub next_place: Option<i64>,
-  /// The network was started again from its disks, and nobody may know writes that began longer ago
-  /// than this, in milliseconds. Absent if that does not matter any more.
-  pub restored_for: Option<i64>,
-  /// The callee heeds `Copy.replaces`.
-  pub forgets_skipped: Option<bool>,
-}
-
-impl RecentWrites {
-  pub fn new<F1, F2, F3, F4>(writes: F1, next_place: F2, restored_for: F3, forgets_skipped: F4) -> RecentWrites where F1: Into<Option<Vec<RecentWrite>>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<bool>> {
-    RecentWrites {
-      writes: writes.into(),
-      next_place: next_place.into(),
-      restored_for: restored_for.into(),
-      forgets_skipped: forgets_skipped.into(),
-    }
-  }
-}
-
-impl TSerializable for RecentWrites {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RecentWrites> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<RecentWrite>> = Some(Vec::new());
-    let mut f_2: Option<i64> = None;
-    let mut f_3: Option<i64> = None;
-    let mut f_4: Option<bool> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_19 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
-          }
-          i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i64()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = RecentWrites {
-      writes: f_1,
-      next_place: f_2,
-      restored_for: f_3,
-      forgets_skipped: f_4,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.writes {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.next_place {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.restored_for {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.forgets_skipped {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for RecentWrites {
-  fn default() -> Self {
-    RecentWrites{
-      writes: Some(Vec::new()),
-      next_place: Some(0),
-      restored_for: Some(0),
-      forgets_skipped: Some(false),
-    }
   }
 }
 
@@ -3629,20 +1551,20 @@ impl Default for RecentWrites {
 // ServerStats
 //
 
-/// Counters of a node's server since it started.
+/// The counters of a node's Thrift server since the node started.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ServerStats {
-  /// Connections open now.
+  /// Connections that are open now.
   pub open: Option<i64>,
   /// Connections accepted.
   pub opened: Option<i64>,
   /// Calls served.
   pub calls: Option<i64>,
-  /// Connections closed because too many were open in all.
+  /// Connections closed because too many were open in total.
   pub evicted: Option<i64>,
   /// Connections closed because too many were open from one address.
   pub evicted_by_address: Option<i64>,
-  /// Connections closed because no call came within the idle timeout.
+  /// Connections closed because no call arrived within the idle timeout.
   pub idle: Option<i64>,
   /// Connections closed because of a malformed message.
   pub malformed: Option<i64>,
@@ -3861,41 +1783,43 @@ impl Default for ServerStats {
 // NodeStats
 //
 
-/// What one node holds, for programs that show the store.
+/// The state of one node, for status commands and monitoring.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct NodeStats {
-  /// Keys with a value.
+  /// The number of keys on this node that have a value.
   pub keys: Option<i64>,
-  /// Of these, the keys whose primary the node is, if it was asked. Of many keys an estimate.
+  /// How many of these keys have this node as their primary. It is set only on request, and is an
+  /// estimate if there are many keys.
   pub primary_keys: Option<i64>,
-  /// Estimated memory for keys and values, in bytes.
+  /// The estimated memory for keys and values, in bytes.
   pub bytes: Option<i64>,
+  /// The replication factor.
   pub replicas: Option<i32>,
   pub phase: Option<Phase>,
-  /// Does the node serve clients?
+  /// True if the node serves clients.
   pub serving: Option<bool>,
-  /// Keys received in the rebalance under way; 0 after it.
+  /// The number of keys received in the current rebalance, or 0 if there is no rebalance.
   pub keys_received: Option<i64>,
-  /// The node's current placement.
+  /// The id of the node's current placement.
   pub placement_id: Option<i64>,
   pub server: Option<ServerStats>,
-  /// Members that are down and may be running on the other side of a split.
+  /// Members that were declared down but may still run on the other side of a network partition.
   pub silent: Option<Vec<locator::Location>>,
-  /// How long the first of them has been down, in milliseconds.
+  /// The longest time for which one of the `silent` members has been down, in milliseconds.
   pub silent_for: Option<i64>,
-  /// Keys whose primary the node is that lost a value written in a split.
+  /// How many keys of this primary lost a value that was written during a network partition.
   pub superseded: Option<i64>,
-  /// Members that do not reply to the node, but to others: it reaches them by way of those.
+  /// Members that this node cannot reach directly. It reaches them through other members.
   pub cut_links: Option<Vec<locator::Location>>,
-  /// The node refuses calls, because it does not reach more than half of the members.
+  /// True if the node refuses calls because it cannot reach a majority of the members.
   pub is_stopped: Option<bool>,
-  /// In a split only the side with more than half of the members serves; absent while unknown.
+  /// True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
   pub stops_on_split: Option<bool>,
-  /// The version of the program.
+  /// The version of the node's software.
   pub program: Option<String>,
-  /// Members that the node waits for, while the network starts again from its disks.
+  /// The members that the node is waiting for while the whole cluster restarts from disk.
   pub missing: Option<Vec<locator::Location>>,
-  /// Why the node refuses values, if its disk is full.
+  /// If the node's disk is full, the reason with which it refuses writes.
   pub full_disk: Option<String>,
 }
 
@@ -3992,8 +1916,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_5 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_5);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -4010,8 +1934,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_6 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_6);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -4032,8 +1956,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_7 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_7);
           }
           i_prot.read_list_end()?;
           f_17 = Some(val);
@@ -4207,529 +2131,17 @@ impl Default for NodeStats {
 }
 
 //
-// Topology
-//
-
-/// Who holds which keys, for clients that call primaries themselves.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Topology {
-  /// The members of the callee's current placement: a key is written at its primary among them.
-  pub members: Option<Vec<NodeId>>,
-  /// There are legacy nodes on the ring, which are not among the members: let the callee
-  /// route every call.
-  pub has_legacy: Option<bool>,
-  /// The members of the placement that reads use, if it is another one: during a
-  /// rebalance a key is read at its primary among these.
-  pub read_members: Option<Vec<NodeId>>,
-  /// The service type, a slash and the network's id, if it has one.
-  pub network: Option<String>,
-}
-
-impl Topology {
-  pub fn new<F1, F2, F3, F4>(members: F1, has_legacy: F2, read_members: F3, network: F4) -> Topology where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<bool>>, F3: Into<Option<Vec<NodeId>>>, F4: Into<Option<String>> {
-    Topology {
-      members: members.into(),
-      has_legacy: has_legacy.into(),
-      read_members: read_members.into(),
-      network: network.into(),
-    }
-  }
-}
-
-impl TSerializable for Topology {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Topology> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_2: Option<bool> = Some(false);
-    let mut f_3: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_4: Option<String> = Some("".to_owned());
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
-          }
-          i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_bool()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
-          }
-          i_prot.read_list_end()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_string()?;
-          f_4 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Topology {
-      members: f_1,
-      has_legacy: f_2,
-      read_members: f_3,
-      network: f_4,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.members {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.has_legacy {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 2))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.read_members {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.network {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
-      o_prot.write_string(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Topology {
-  fn default() -> Self {
-    Topology{
-      members: Some(Vec::new()),
-      has_legacy: Some(false),
-      read_members: Some(Vec::new()),
-      network: Some("".to_owned()),
-    }
-  }
-}
-
-//
-// ListedKey
-//
-
-/// A key that has a value.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct ListedKey {
-  pub key: Vec<u8>,
-  /// The size of the value.
-  pub bytes: i64,
-  pub version: i64,
-  /// The value, if it was asked for.
-  pub value: Option<Vec<u8>>,
-  /// When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes.
-  pub expires_at: Option<i64>,
-}
-
-impl ListedKey {
-  pub fn new<F4, F5>(key: Vec<u8>, bytes: i64, version: i64, value: F4, expires_at: F5) -> ListedKey where F4: Into<Option<Vec<u8>>>, F5: Into<Option<i64>> {
-    ListedKey {
-      key,
-      bytes,
-      version,
-      value: value.into(),
-      expires_at: expires_at.into(),
-    }
-  }
-}
-
-impl TSerializable for ListedKey {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ListedKey> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<u8>> = None;
-    let mut f_2: Option<i64> = None;
-    let mut f_3: Option<i64> = None;
-    let mut f_4: Option<Vec<u8>> = None;
-    let mut f_5: Option<i64> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_bytes()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_i64()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_i64()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bytes()?;
-          f_4 = Some(val);
-        },
-        5 => {
-          let val = i_prot.read_i64()?;
-          f_5 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    verify_required_field_exists("ListedKey.key", &f_1)?;
-    verify_required_field_exists("ListedKey.bytes", &f_2)?;
-    verify_required_field_exists("ListedKey.version", &f_3)?;
-    let ret = ListedKey {
-      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
-      bytes: f_2.expect("auto-generated code should have checked for presence of required fields"),
-      version: f_3.expect("auto-generated code should have checked for presence of required fields"),
-      value: f_4,
-      expires_at: f_5,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-    o_prot.write_bytes(&self.key)?;
-    o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
-    o_prot.write_i64(self.bytes)?;
-    o_prot.write_field_end()?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
-    o_prot.write_i64(self.version)?;
-    o_prot.write_field_end()?;
-    if let Some(ref fld_var) = self.value {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.expires_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
-// KeyPage
-//
-
-/// Keys in the order of their bytes.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct KeyPage {
-  pub keys: Vec<ListedKey>,
-  /// The cursor of the next page. Absent in the last one.
-  pub cursor: Option<Vec<u8>>,
-}
-
-impl KeyPage {
-  pub fn new<F2>(keys: Vec<ListedKey>, cursor: F2) -> KeyPage where F2: Into<Option<Vec<u8>>> {
-    KeyPage {
-      keys,
-      cursor: cursor.into(),
-    }
-  }
-}
-
-impl TSerializable for KeyPage {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<KeyPage> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<ListedKey>> = None;
-    let mut f_2: Option<Vec<u8>> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_25 = ListedKey::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
-          }
-          i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_bytes()?;
-          f_2 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    verify_required_field_exists("KeyPage.keys", &f_1)?;
-    let ret = KeyPage {
-      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
-      cursor: f_2,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
-    for e in &self.keys {
-      e.write_to_out_protocol(o_prot)?;
-    }
-    o_prot.write_list_end()?;
-    o_prot.write_field_end()?;
-    if let Some(ref fld_var) = self.cursor {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
-// KeyRange
-//
-
-/// The keys with that prefix from `first` on, and before `limit` if there is one.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct KeyRange {
-  pub prefix: Option<Vec<u8>>,
-  pub first: Option<Vec<u8>>,
-  pub limit: Option<Vec<u8>>,
-}
-
-impl KeyRange {
-  pub fn new<F1, F2, F3>(prefix: F1, first: F2, limit: F3) -> KeyRange where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<Vec<u8>>> {
-    KeyRange {
-      prefix: prefix.into(),
-      first: first.into(),
-      limit: limit.into(),
-    }
-  }
-}
-
-impl TSerializable for KeyRange {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<KeyRange> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<u8>> = Some(Vec::new());
-    let mut f_2: Option<Vec<u8>> = Some(Vec::new());
-    let mut f_3: Option<Vec<u8>> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_bytes()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = i_prot.read_bytes()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_bytes()?;
-          f_3 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = KeyRange {
-      prefix: f_1,
-      first: f_2,
-      limit: f_3,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.prefix {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.first {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.limit {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
-      o_prot.write_bytes(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for KeyRange {
-  fn default() -> Self {
-    KeyRange{
-      prefix: Some(Vec::new()),
-      first: Some(Vec::new()),
-      limit: Some(Vec::new()),
-    }
-  }
-}
-
-//
-// ScannedKeys
-//
-
-/// The keys of a range in some stripes, stripe after stripe. Without `next_page`, the last ones.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct ScannedKeys {
-  pub keys: Vec<ListedKey>,
-  pub next_page: Option<Cursor>,
-  /// The callee is busy with clients: scan slowly.
-  pub busy: bool,
-}
-
-impl ScannedKeys {
-  pub fn new<F2>(keys: Vec<ListedKey>, next_page: F2, busy: bool) -> ScannedKeys where F2: Into<Option<Cursor>> {
-    ScannedKeys {
-      keys,
-      next_page: next_page.into(),
-      busy,
-    }
-  }
-}
-
-impl TSerializable for ScannedKeys {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ScannedKeys> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<ListedKey>> = None;
-    let mut f_2: Option<Cursor> = None;
-    let mut f_3: Option<bool> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_26 = ListedKey::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
-          }
-          i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let val = Cursor::read_from_in_protocol(i_prot)?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let val = i_prot.read_bool()?;
-          f_3 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    verify_required_field_exists("ScannedKeys.keys", &f_1)?;
-    verify_required_field_exists("ScannedKeys.busy", &f_3)?;
-    let ret = ScannedKeys {
-      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
-      next_page: f_2,
-      busy: f_3.expect("auto-generated code should have checked for presence of required fields"),
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
-    for e in &self.keys {
-      e.write_to_out_protocol(o_prot)?;
-    }
-    o_prot.write_list_end()?;
-    o_prot.write_field_end()?;
-    if let Some(ref fld_var) = self.next_page {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
-    o_prot.write_bool(self.busy)?;
-    o_prot.write_field_end()?;
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
 // HeldCopy
 //
 
-/// What a node holds of a key.
+/// What one node holds for a key.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct HeldCopy {
-  /// 0: nothing.
+  /// The version, or 0 if the node holds nothing for the key.
   pub version: Option<i64>,
-  /// The size of the value; absent if there is none.
+  /// The size of the value in bytes. It is absent if there is no value.
   pub bytes: Option<i64>,
-  /// May it be read? Not while its write is not finished.
+  /// True if the write is known to be committed, so that the entry may be read.
   pub is_finished: Option<bool>,
 }
 
@@ -4816,72 +2228,2831 @@ impl Default for HeldCopy {
 }
 
 //
+// Copy
+//
+
+/// A write that a primary sends to another replica of its key.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Copy {
+  /// Must be set. It is declared optional so that a missing key is not read as the empty key.
+  pub key: Option<Vec<u8>>,
+  pub value: Option<Vec<u8>>,
+  pub version: Option<i64>,
+  /// The position of this write among all writes that the sender coordinates.
+  pub sequence: Option<i64>,
+  /// The id of the write. It is absent if the sender replays an entry whose write it does not know.
+  pub id: Option<WriteId>,
+  /// True if the key had a value before the write.
+  pub existed: Option<bool>,
+  /// True if this is a rollback, which restores the value that the key had before the write.
+  pub is_undo: Option<bool>,
+  /// True if the replica must keep the write even if it is out of space.
+  pub must_keep: Option<bool>,
+  /// True if this only records that the write's condition was not met. `version` is then the key's
+  /// unchanged version, which the replica may have already.
+  pub differs: Option<bool>,
+  /// When the value expires, as in `ReadResult`.
+  pub expires_at: Option<i64>,
+  /// The version on which the write depends. Any pending write of another primary with a version
+  /// between `replaces` and `version` was skipped, and never took effect.
+  pub replaces: Option<i64>,
+}
+
+impl Copy {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11>(key: F1, value: F2, version: F3, sequence: F4, id: F5, existed: F6, is_undo: F7, must_keep: F8, differs: F9, expires_at: F10, replaces: F11) -> Copy where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<WriteId>>, F6: Into<Option<bool>>, F7: Into<Option<bool>>, F8: Into<Option<bool>>, F9: Into<Option<bool>>, F10: Into<Option<i64>>, F11: Into<Option<i64>> {
+    Copy {
+      key: key.into(),
+      value: value.into(),
+      version: version.into(),
+      sequence: sequence.into(),
+      id: id.into(),
+      existed: existed.into(),
+      is_undo: is_undo.into(),
+      must_keep: must_keep.into(),
+      differs: differs.into(),
+      expires_at: expires_at.into(),
+      replaces: replaces.into(),
+    }
+  }
+}
+
+impl TSerializable for Copy {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Copy> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<i64> = Some(0);
+    let mut f_5: Option<WriteId> = None;
+    let mut f_6: Option<bool> = Some(false);
+    let mut f_7: Option<bool> = Some(false);
+    let mut f_8: Option<bool> = Some(false);
+    let mut f_9: Option<bool> = Some(false);
+    let mut f_10: Option<i64> = None;
+    let mut f_11: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = WriteId::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_bool()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_bool()?;
+          f_7 = Some(val);
+        },
+        8 => {
+          let val = i_prot.read_bool()?;
+          f_8 = Some(val);
+        },
+        9 => {
+          let val = i_prot.read_bool()?;
+          f_9 = Some(val);
+        },
+        10 => {
+          let val = i_prot.read_i64()?;
+          f_10 = Some(val);
+        },
+        11 => {
+          let val = i_prot.read_i64()?;
+          f_11 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Copy {
+      key: f_1,
+      value: f_2,
+      version: f_3,
+      sequence: f_4,
+      id: f_5,
+      existed: f_6,
+      is_undo: f_7,
+      must_keep: f_8,
+      differs: f_9,
+      expires_at: f_10,
+      replaces: f_11,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.key {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.version {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.sequence {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.existed {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_undo {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.must_keep {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.differs {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 9))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.expires_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 10))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.replaces {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 11))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Copy {
+  fn default() -> Self {
+    Copy{
+      key: Some(Vec::new()),
+      value: Some(Vec::new()),
+      version: Some(0),
+      sequence: Some(0),
+      id: None,
+      existed: Some(false),
+      is_undo: Some(false),
+      must_keep: Some(false),
+      differs: Some(false),
+      expires_at: Some(0),
+      replaces: Some(0),
+    }
+  }
+}
+
+//
+// Rejection
+//
+
+/// Says why a replica did not keep one of the writes in a `replicate` call.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Rejection {
+  /// The index of the write in the call, counted from 0.
+  pub index: Option<i32>,
+  pub reason: Option<String>,
+  /// The replica's own version of the key, if the write was rejected for being older than that.
+  pub newer: Option<i64>,
+  /// The replica's newer entry, if that is committed and the rejected write had `must_keep`. A node
+  /// that replays the rejected write spreads this entry instead.
+  pub finished: Option<ReadResult>,
+  /// The kind of the refusal, if `newer` is absent.
+  pub kind: Option<RefusalKind>,
+  /// True if the space that the replica lacks is on its disk, and false if it is memory.
+  pub is_disk_full: Option<bool>,
+}
+
+impl Rejection {
+  pub fn new<F1, F2, F3, F4>(index: F1, reason: F2, newer: F3, finished: F4) -> Rejection where F1: Into<Option<i32>>, F2: Into<Option<String>>, F3: Into<Option<i64>>, F4: Into<Option<ReadResult>> {
+    Rejection {
+      index: index.into(),
+      reason: reason.into(),
+      newer: newer.into(),
+      finished: finished.into(),
+      kind: None,
+      is_disk_full: None,
+    }
+  }
+}
+
+impl TSerializable for Rejection {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Rejection> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i32> = Some(0);
+    let mut f_2: Option<String> = Some("".to_owned());
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<ReadResult> = None;
+    let mut f_5: Option<RefusalKind> = None;
+    let mut f_6: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i32()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_string()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = ReadResult::read_from_in_protocol(i_prot)?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = RefusalKind::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_bool()?;
+          f_6 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Rejection {
+      index: f_1,
+      reason: f_2,
+      newer: f_3,
+      finished: f_4,
+      kind: f_5,
+      is_disk_full: f_6,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.index {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.reason {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.newer {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.finished {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.kind {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_disk_full {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Rejection {
+  fn default() -> Self {
+    Rejection{
+      index: Some(0),
+      reason: Some("".to_owned()),
+      newer: Some(0),
+      finished: None,
+      kind: None,
+      is_disk_full: Some(false),
+    }
+  }
+}
+
+//
+// ReplicateResult
+//
+
+/// The result of `replicate`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct ReplicateResult {
+  /// The id of the replica's current placement.
+  pub placement_id: Option<i64>,
+  /// The writes that the replica did not keep.
+  pub rejections: Option<Vec<Rejection>>,
+  /// True if the replica kept nothing, because it does not know the sender or considers it gone.
+  pub is_fenced: Option<bool>,
+}
+
+impl ReplicateResult {
+  pub fn new<F1, F2, F3>(placement_id: F1, rejections: F2, is_fenced: F3) -> ReplicateResult where F1: Into<Option<i64>>, F2: Into<Option<Vec<Rejection>>>, F3: Into<Option<bool>> {
+    ReplicateResult {
+      placement_id: placement_id.into(),
+      rejections: rejections.into(),
+      is_fenced: is_fenced.into(),
+    }
+  }
+}
+
+impl TSerializable for ReplicateResult {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ReplicateResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<Vec<Rejection>> = Some(Vec::new());
+    let mut f_3: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_8 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_8);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = ReplicateResult {
+      placement_id: f_1,
+      rejections: f_2,
+      is_fenced: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.rejections {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_fenced {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for ReplicateResult {
+  fn default() -> Self {
+    ReplicateResult{
+      placement_id: Some(0),
+      rejections: Some(Vec::new()),
+      is_fenced: Some(false),
+    }
+  }
+}
+
+//
+// Saved
+//
+
+/// What a node has saved about itself in its data directory.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Saved {
+  /// The earlier processes of this node whose keys the directory holds.
+  pub lives: Option<Vec<NodeId>>,
+  /// The last placement that the node used for reads.
+  pub placement: Option<Vec<NodeId>>,
+  /// The sequence number of that placement, as in `RebalanceStatus.settlement`.
+  pub settlement: Option<i64>,
+}
+
+impl Saved {
+  pub fn new<F1, F2, F3>(lives: F1, placement: F2, settlement: F3) -> Saved where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<i64>> {
+    Saved {
+      lives: lives.into(),
+      placement: placement.into(),
+      settlement: settlement.into(),
+    }
+  }
+}
+
+impl TSerializable for Saved {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Saved> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_3: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_9 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_9);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_10 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_10);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Saved {
+      lives: f_1,
+      placement: f_2,
+      settlement: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.lives {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.placement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.settlement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Saved {
+  fn default() -> Self {
+    Saved{
+      lives: Some(Vec::new()),
+      placement: Some(Vec::new()),
+      settlement: Some(0),
+    }
+  }
+}
+
+//
+// RebalanceStatus
+//
+
+/// A node's report on its progress in the rebalance.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RebalanceStatus {
+  pub sender: Option<NodeId>,
+  pub placement_id: Option<i64>,
+  pub phase: Option<Phase>,
+  /// True if the sender has been admitted to the store.
+  pub admitted: Option<bool>,
+  /// The placement that the sender uses for reads. It is absent until the sender has a history.
+  pub read_placement_id: Option<i64>,
+  /// All placements in the sender's history, oldest first.
+  pub placement_ids: Option<Vec<i64>>,
+  /// The generation of the receiver, if the sender treats the receiver as a participant.
+  pub seen_generation: Option<i64>,
+  /// The replication factor. It is absent until the sender knows it.
+  pub replicas: Option<i32>,
+  /// Grows with each status that the sender makes, so that the receiver can ignore stale ones.
+  pub sequence: Option<i64>,
+  /// True if the receiver is leaving and the sender has stopped waiting for its keys.
+  pub gave_up: Option<bool>,
+  /// True if the cluster runs with `--on-split stop`. It is absent until the sender knows the mode.
+  pub stops_on_split: Option<bool>,
+  /// The sequence number of the read placement. A later read placement has a larger number.
+  pub settlement: Option<i64>,
+  /// What the sender has saved, if it has a data directory and has not been admitted yet.
+  pub saved: Option<Saved>,
+  /// True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
+  pub is_forced: Option<bool>,
+  /// Sent instead of `saved` if the directory has no placement yet. It is a separate field because
+  /// an older node could mistake such a state for the newest one.
+  pub saved_in_join: Option<Saved>,
+}
+
+impl RebalanceStatus {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, stops_on_split: F11, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F11: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>> {
+    RebalanceStatus {
+      sender: sender.into(),
+      placement_id: placement_id.into(),
+      phase: phase.into(),
+      admitted: admitted.into(),
+      read_placement_id: read_placement_id.into(),
+      placement_ids: placement_ids.into(),
+      seen_generation: seen_generation.into(),
+      replicas: replicas.into(),
+      sequence: sequence.into(),
+      gave_up: gave_up.into(),
+      stops_on_split: stops_on_split.into(),
+      settlement: settlement.into(),
+      saved: saved.into(),
+      is_forced: is_forced.into(),
+      saved_in_join: saved_in_join.into(),
+    }
+  }
+}
+
+impl TSerializable for RebalanceStatus {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RebalanceStatus> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<NodeId> = None;
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<Phase> = None;
+    let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<i64> = None;
+    let mut f_6: Option<Vec<i64>> = Some(Vec::new());
+    let mut f_7: Option<i64> = None;
+    let mut f_8: Option<i32> = None;
+    let mut f_9: Option<i64> = Some(0);
+    let mut f_10: Option<bool> = Some(false);
+    let mut f_11: Option<bool> = None;
+    let mut f_12: Option<i64> = None;
+    let mut f_13: Option<Saved> = None;
+    let mut f_14: Option<bool> = None;
+    let mut f_15: Option<Saved> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = Phase::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_11 = i_prot.read_i64()?;
+            val.push(list_elem_11);
+          }
+          i_prot.read_list_end()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_i64()?;
+          f_7 = Some(val);
+        },
+        8 => {
+          let val = i_prot.read_i32()?;
+          f_8 = Some(val);
+        },
+        9 => {
+          let val = i_prot.read_i64()?;
+          f_9 = Some(val);
+        },
+        10 => {
+          let val = i_prot.read_bool()?;
+          f_10 = Some(val);
+        },
+        11 => {
+          let val = i_prot.read_bool()?;
+          f_11 = Some(val);
+        },
+        12 => {
+          let val = i_prot.read_i64()?;
+          f_12 = Some(val);
+        },
+        13 => {
+          let val = Saved::read_from_in_protocol(i_prot)?;
+          f_13 = Some(val);
+        },
+        14 => {
+          let val = i_prot.read_bool()?;
+          f_14 = Some(val);
+        },
+        15 => {
+          let val = Saved::read_from_in_protocol(i_prot)?;
+          f_15 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = RebalanceStatus {
+      sender: f_1,
+      placement_id: f_2,
+      phase: f_3,
+      admitted: f_4,
+      read_placement_id: f_5,
+      placement_ids: f_6,
+      seen_generation: f_7,
+      replicas: f_8,
+      sequence: f_9,
+      gave_up: f_10,
+      stops_on_split: f_11,
+      settlement: f_12,
+      saved: f_13,
+      is_forced: f_14,
+      saved_in_join: f_15,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.sender {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.phase {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.admitted {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.read_placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.placement_ids {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.seen_generation {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.replicas {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 8))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.sequence {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 9))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.gave_up {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 10))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.stops_on_split {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 11))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.settlement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 12))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.saved {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 13))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_forced {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.saved_in_join {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 15))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for RebalanceStatus {
+  fn default() -> Self {
+    RebalanceStatus{
+      sender: None,
+      placement_id: Some(0),
+      phase: None,
+      admitted: Some(false),
+      read_placement_id: Some(0),
+      placement_ids: Some(Vec::new()),
+      seen_generation: Some(0),
+      replicas: Some(0),
+      sequence: Some(0),
+      gave_up: Some(false),
+      stops_on_split: Some(false),
+      settlement: Some(0),
+      saved: None,
+      is_forced: Some(false),
+      saved_in_join: None,
+    }
+  }
+}
+
+//
+// PlacementHistory
+//
+
+/// The placements that an admitted node is using. A joining node adopts them.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct PlacementHistory {
+  /// The members of each placement, oldest placement first.
+  pub placements: Option<Vec<Vec<NodeId>>>,
+  pub read_placement_id: Option<i64>,
+  pub replicas: Option<i32>,
+  pub stops_on_split: Option<bool>,
+  pub settlement: Option<i64>,
+  /// If the cluster restarted from disk, the saved placement from which it was restored.
+  pub restored: Option<Vec<NodeId>>,
+  /// The sequence number of that placement, or 0 if the restore was forced without needed members.
+  pub restored_settlement: Option<i64>,
+  /// The generation of the process that began the restore, which doubles as a timestamp.
+  pub restored_at: Option<i64>,
+}
+
+impl PlacementHistory {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8>(placements: F1, read_placement_id: F2, replicas: F3, stops_on_split: F4, settlement: F5, restored: F6, restored_settlement: F7, restored_at: F8) -> PlacementHistory where F1: Into<Option<Vec<Vec<NodeId>>>>, F2: Into<Option<i64>>, F3: Into<Option<i32>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<NodeId>>>, F7: Into<Option<i64>>, F8: Into<Option<i64>> {
+    PlacementHistory {
+      placements: placements.into(),
+      read_placement_id: read_placement_id.into(),
+      replicas: replicas.into(),
+      stops_on_split: stops_on_split.into(),
+      settlement: settlement.into(),
+      restored: restored.into(),
+      restored_settlement: restored_settlement.into(),
+      restored_at: restored_at.into(),
+    }
+  }
+}
+
+impl TSerializable for PlacementHistory {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<PlacementHistory> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<NodeId>>> = Some(Vec::new());
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i32> = Some(0);
+    let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<i64> = None;
+    let mut f_6: Option<Vec<NodeId>> = None;
+    let mut f_7: Option<i64> = None;
+    let mut f_8: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_ident = i_prot.read_list_begin()?;
+            let mut list_elem_12: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            for _ in 0..list_ident.size {
+              let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_12.push(list_elem_13);
+            }
+            i_prot.read_list_end()?;
+            val.push(list_elem_12);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_14);
+          }
+          i_prot.read_list_end()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_i64()?;
+          f_7 = Some(val);
+        },
+        8 => {
+          let val = i_prot.read_i64()?;
+          f_8 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = PlacementHistory {
+      placements: f_1,
+      read_placement_id: f_2,
+      replicas: f_3,
+      stops_on_split: f_4,
+      settlement: f_5,
+      restored: f_6,
+      restored_settlement: f_7,
+      restored_at: f_8,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.placements {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::List, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, e.len() as i32))?;
+        for e in e {
+          e.write_to_out_protocol(o_prot)?;
+        }
+        o_prot.write_list_end()?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.read_placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.replicas {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.stops_on_split {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.settlement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.restored {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.restored_settlement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.restored_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for PlacementHistory {
+  fn default() -> Self {
+    PlacementHistory{
+      placements: Some(Vec::new()),
+      read_placement_id: Some(0),
+      replicas: Some(0),
+      stops_on_split: Some(false),
+      settlement: Some(0),
+      restored: Some(Vec::new()),
+      restored_settlement: Some(0),
+      restored_at: Some(0),
+    }
+  }
+}
+
+//
+// StatusReply
+//
+
+/// The reply to `rebalance_status`: the node's own status, and its history if that was requested.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct StatusReply {
+  pub status: Option<RebalanceStatus>,
+  pub history: Option<PlacementHistory>,
+}
+
+impl StatusReply {
+  pub fn new<F1, F2>(status: F1, history: F2) -> StatusReply where F1: Into<Option<RebalanceStatus>>, F2: Into<Option<PlacementHistory>> {
+    StatusReply {
+      status: status.into(),
+      history: history.into(),
+    }
+  }
+}
+
+impl TSerializable for StatusReply {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StatusReply> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<RebalanceStatus> = None;
+    let mut f_2: Option<PlacementHistory> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = RebalanceStatus::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = PlacementHistory::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StatusReply {
+      status: f_1,
+      history: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.status {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.history {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for StatusReply {
+  fn default() -> Self {
+    StatusReply{
+      status: None,
+      history: None,
+    }
+  }
+}
+
+//
+// KeyValue
+//
+
+/// A key with its value. A key without a value is a tombstone.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct KeyValue {
+  /// Must be set. It is declared optional so that a missing key is not read as the empty key.
+  pub key: Option<Vec<u8>>,
+  pub value: Option<Vec<u8>>,
+  pub version: Option<i64>,
+  /// When the value expires, as in `ReadResult`.
+  pub expires_at: Option<i64>,
+}
+
+impl KeyValue {
+  pub fn new<F1, F2, F3, F4>(key: F1, value: F2, version: F3, expires_at: F4) -> KeyValue where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<i64>>, F4: Into<Option<i64>> {
+    KeyValue {
+      key: key.into(),
+      value: value.into(),
+      version: version.into(),
+      expires_at: expires_at.into(),
+    }
+  }
+}
+
+impl TSerializable for KeyValue {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<KeyValue> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = KeyValue {
+      key: f_1,
+      value: f_2,
+      version: f_3,
+      expires_at: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.key {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.version {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.expires_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for KeyValue {
+  fn default() -> Self {
+    KeyValue{
+      key: Some(Vec::new()),
+      value: Some(Vec::new()),
+      version: Some(0),
+      expires_at: Some(0),
+    }
+  }
+}
+
+//
+// Pull
+//
+
+/// A request, during a rebalance, for a page of the keys that the puller replicates.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Pull {
+  pub puller: Option<NodeId>,
+  pub placement_id: Option<i64>,
+  /// The placement whose keys the puller holds already, if there is one.
+  pub read_placement_id: Option<i64>,
+  /// The processes that the puller considers down.
+  pub down: Option<Vec<NodeId>>,
+  pub cursor: Option<Cursor>,
+  /// One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
+  /// digests are sent, the page ends at the end of the stripe.
+  pub digests: Option<Vec<i64>>,
+}
+
+impl Pull {
+  pub fn new<F1, F2, F3, F4, F5, F6>(puller: F1, placement_id: F2, read_placement_id: F3, down: F4, cursor: F5, digests: F6) -> Pull where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<Vec<NodeId>>>, F5: Into<Option<Cursor>>, F6: Into<Option<Vec<i64>>> {
+    Pull {
+      puller: puller.into(),
+      placement_id: placement_id.into(),
+      read_placement_id: read_placement_id.into(),
+      down: down.into(),
+      cursor: cursor.into(),
+      digests: digests.into(),
+    }
+  }
+}
+
+impl TSerializable for Pull {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Pull> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<NodeId> = None;
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_5: Option<Cursor> = None;
+    let mut f_6: Option<Vec<i64>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_15);
+          }
+          i_prot.read_list_end()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = Cursor::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_16 = i_prot.read_i64()?;
+            val.push(list_elem_16);
+          }
+          i_prot.read_list_end()?;
+          f_6 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Pull {
+      puller: f_1,
+      placement_id: f_2,
+      read_placement_id: f_3,
+      down: f_4,
+      cursor: f_5,
+      digests: f_6,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.puller {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.read_placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.down {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.cursor {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.digests {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Pull {
+  fn default() -> Self {
+    Pull{
+      puller: None,
+      placement_id: Some(0),
+      read_placement_id: Some(0),
+      down: Some(Vec::new()),
+      cursor: None,
+      digests: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// Page
+//
+
+/// One page of the keys that the puller replicates.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Page {
+  pub pairs: Option<Vec<KeyValue>>,
+  /// The cursor for the next page. It is absent in the last page.
+  pub next_page: Option<Cursor>,
+  /// True if the source is busy with clients. The puller should pause between pages.
+  pub busy: Option<bool>,
+  /// The buckets of the stripe that were left out because their digests match.
+  pub same: Option<Vec<i32>>,
+}
+
+impl Page {
+  pub fn new<F1, F2, F3, F4>(pairs: F1, next_page: F2, busy: F3, same: F4) -> Page where F1: Into<Option<Vec<KeyValue>>>, F2: Into<Option<Cursor>>, F3: Into<Option<bool>>, F4: Into<Option<Vec<i32>>> {
+    Page {
+      pairs: pairs.into(),
+      next_page: next_page.into(),
+      busy: busy.into(),
+      same: same.into(),
+    }
+  }
+}
+
+impl TSerializable for Page {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Page> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<KeyValue>> = Some(Vec::new());
+    let mut f_2: Option<Cursor> = None;
+    let mut f_3: Option<bool> = Some(false);
+    let mut f_4: Option<Vec<i32>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_17 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_17);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Cursor::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_18 = i_prot.read_i32()?;
+            val.push(list_elem_18);
+          }
+          i_prot.read_list_end()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Page {
+      pairs: f_1,
+      next_page: f_2,
+      busy: f_3,
+      same: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.pairs {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.next_page {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.busy {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.same {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I32, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i32(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Page {
+  fn default() -> Self {
+    Page{
+      pairs: Some(Vec::new()),
+      next_page: None,
+      busy: Some(false),
+      same: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// RecentWrite
+//
+
+/// The cached result of a recent write, with which a replica answers retries of that write.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RecentWrite {
+  /// The id of the write. Its `age` says how long ago the result became known.
+  pub id: Option<WriteId>,
+  /// The point of the key on the ring: the first four bytes of the key's MD5.
+  pub point: Option<i32>,
+  /// This field and the next two are as in `WriteResult`.
+  pub version: Option<i64>,
+  pub existed: Option<bool>,
+  pub differs: Option<bool>,
+  /// True if the write was rolled back.
+  pub is_undone: Option<bool>,
+  /// True if the source read this result from disk while the cluster restarts. The write has taken
+  /// effect only if its key still has this version once the puller has copied all keys.
+  pub is_from_disk: Option<bool>,
+}
+
+impl RecentWrite {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7>(id: F1, point: F2, version: F3, existed: F4, differs: F5, is_undone: F6, is_from_disk: F7) -> RecentWrite where F1: Into<Option<WriteId>>, F2: Into<Option<i32>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<bool>>, F6: Into<Option<bool>>, F7: Into<Option<bool>> {
+    RecentWrite {
+      id: id.into(),
+      point: point.into(),
+      version: version.into(),
+      existed: existed.into(),
+      differs: differs.into(),
+      is_undone: is_undone.into(),
+      is_from_disk: is_from_disk.into(),
+    }
+  }
+}
+
+impl TSerializable for RecentWrite {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RecentWrite> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<WriteId> = None;
+    let mut f_2: Option<i32> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<bool> = Some(false);
+    let mut f_6: Option<bool> = Some(false);
+    let mut f_7: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = WriteId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i32()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_bool()?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_bool()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_bool()?;
+          f_7 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = RecentWrite {
+      id: f_1,
+      point: f_2,
+      version: f_3,
+      existed: f_4,
+      differs: f_5,
+      is_undone: f_6,
+      is_from_disk: f_7,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.point {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.version {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.existed {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.differs {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_undone {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_from_disk {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for RecentWrite {
+  fn default() -> Self {
+    RecentWrite{
+      id: None,
+      point: Some(0),
+      version: Some(0),
+      existed: Some(false),
+      differs: Some(false),
+      is_undone: Some(false),
+      is_from_disk: Some(false),
+    }
+  }
+}
+
+//
+// RecentWrites
+//
+
+/// One page of cached results for the keys that the puller replicates.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RecentWrites {
+  pub writes: Option<Vec<RecentWrite>>,
+  /// Where the next page starts. It is absent in the last page.
+  pub next_place: Option<i64>,
+  /// How many milliseconds ago the cluster restarted from disk. The results of writes that began
+  /// earlier may be lost. It is absent once no such write can still be retried.
+  pub restored_for: Option<i64>,
+  /// True if the source honours `Copy.replaces`, and so forgets the results of skipped writes.
+  pub forgets_skipped: Option<bool>,
+}
+
+impl RecentWrites {
+  pub fn new<F1, F2, F3, F4>(writes: F1, next_place: F2, restored_for: F3, forgets_skipped: F4) -> RecentWrites where F1: Into<Option<Vec<RecentWrite>>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<bool>> {
+    RecentWrites {
+      writes: writes.into(),
+      next_place: next_place.into(),
+      restored_for: restored_for.into(),
+      forgets_skipped: forgets_skipped.into(),
+    }
+  }
+}
+
+impl TSerializable for RecentWrites {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RecentWrites> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<RecentWrite>> = Some(Vec::new());
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_19 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = RecentWrites {
+      writes: f_1,
+      next_place: f_2,
+      restored_for: f_3,
+      forgets_skipped: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.writes {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.next_place {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.restored_for {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.forgets_skipped {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for RecentWrites {
+  fn default() -> Self {
+    RecentWrites{
+      writes: Some(Vec::new()),
+      next_place: Some(0),
+      restored_for: Some(0),
+      forgets_skipped: Some(false),
+    }
+  }
+}
+
+//
+// Seat
+//
+
+/// A voting member of a cluster that runs with `--on-split stop`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Seat {
+  /// A random id, which belongs to the data directory if `is_durable`, and else to the process.
+  pub voter: Option<i64>,
+  pub node: Option<NodeId>,
+  pub is_durable: Option<bool>,
+  /// True if the member is leaving. It still votes, but is not in the placement.
+  pub is_leaving: Option<bool>,
+}
+
+impl Seat {
+  pub fn new<F1, F2, F3, F4>(voter: F1, node: F2, is_durable: F3, is_leaving: F4) -> Seat where F1: Into<Option<i64>>, F2: Into<Option<NodeId>>, F3: Into<Option<bool>>, F4: Into<Option<bool>> {
+    Seat {
+      voter: voter.into(),
+      node: node.into(),
+      is_durable: is_durable.into(),
+      is_leaving: is_leaving.into(),
+    }
+  }
+}
+
+impl TSerializable for Seat {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Seat> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<NodeId> = None;
+    let mut f_3: Option<bool> = Some(false);
+    let mut f_4: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Seat {
+      voter: f_1,
+      node: f_2,
+      is_durable: f_3,
+      is_leaving: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.voter {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.node {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_durable {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_leaving {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Seat {
+  fn default() -> Self {
+    Seat{
+      voter: Some(0),
+      node: None,
+      is_durable: Some(false),
+      is_leaving: Some(false),
+    }
+  }
+}
+
+//
+// Stamp
+//
+
+/// The id of a configuration. Ids are ordered field by field, with `founder` compared as unsigned.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Stamp {
+  pub era: Option<i64>,
+  pub epoch: Option<i64>,
+  pub founder: Option<i64>,
+}
+
+impl Stamp {
+  pub fn new<F1, F2, F3>(era: F1, epoch: F2, founder: F3) -> Stamp where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>> {
+    Stamp {
+      era: era.into(),
+      epoch: epoch.into(),
+      founder: founder.into(),
+    }
+  }
+}
+
+impl TSerializable for Stamp {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Stamp> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Stamp {
+      era: f_1,
+      epoch: f_2,
+      founder: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.era {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.epoch {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.founder {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Stamp {
+  fn default() -> Self {
+    Stamp{
+      era: Some(0),
+      epoch: Some(0),
+      founder: Some(0),
+    }
+  }
+}
+
+//
+// Configuration
+//
+
+/// The voting members of one epoch, which choose the next configuration by Paxos. If `seats` is empty,
+/// the cluster runs without consensus and its placements follow gossip.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Configuration {
+  pub stamp: Option<Stamp>,
+  pub seats: Option<Vec<Seat>>,
+  /// Members that were removed since the store last settled. They may return with keys.
+  pub absent: Option<Vec<Seat>>,
+}
+
+impl Configuration {
+  pub fn new<F1, F2, F3>(stamp: F1, seats: F2, absent: F3) -> Configuration where F1: Into<Option<Stamp>>, F2: Into<Option<Vec<Seat>>>, F3: Into<Option<Vec<Seat>>> {
+    Configuration {
+      stamp: stamp.into(),
+      seats: seats.into(),
+      absent: absent.into(),
+    }
+  }
+}
+
+impl TSerializable for Configuration {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Configuration> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Stamp> = None;
+    let mut f_2: Option<Vec<Seat>> = Some(Vec::new());
+    let mut f_3: Option<Vec<Seat>> = Some(Vec::new());
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Stamp::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_20 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_21 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
+          }
+          i_prot.read_list_end()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Configuration {
+      stamp: f_1,
+      seats: f_2,
+      absent: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.stamp {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.seats {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.absent {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Configuration {
+  fn default() -> Self {
+    Configuration{
+      stamp: None,
+      seats: Some(Vec::new()),
+      absent: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// Ballot
+//
+
+/// A Paxos ballot, which orders the attempts to choose a configuration.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Ballot {
+  pub round: Option<i64>,
+  pub voter: Option<i64>,
+}
+
+impl Ballot {
+  pub fn new<F1, F2>(round: F1, voter: F2) -> Ballot where F1: Into<Option<i64>>, F2: Into<Option<i64>> {
+    Ballot {
+      round: round.into(),
+      voter: voter.into(),
+    }
+  }
+}
+
+impl TSerializable for Ballot {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Ballot> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Ballot {
+      round: f_1,
+      voter: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.round {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.voter {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Ballot {
+  fn default() -> Self {
+    Ballot{
+      round: Some(0),
+      voter: Some(0),
+    }
+  }
+}
+
+//
+// Vote
+//
+
+/// A member's state as a Paxos acceptor for the next configuration.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Vote {
+  pub promised: Option<Ballot>,
+  pub accepted_in: Option<Ballot>,
+  pub accepted: Option<Configuration>,
+}
+
+impl Vote {
+  pub fn new<F1, F2, F3>(promised: F1, accepted_in: F2, accepted: F3) -> Vote where F1: Into<Option<Ballot>>, F2: Into<Option<Ballot>>, F3: Into<Option<Configuration>> {
+    Vote {
+      promised: promised.into(),
+      accepted_in: accepted_in.into(),
+      accepted: accepted.into(),
+    }
+  }
+}
+
+impl TSerializable for Vote {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Vote> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Ballot> = None;
+    let mut f_2: Option<Ballot> = None;
+    let mut f_3: Option<Configuration> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Ballot::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Ballot::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = Configuration::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Vote {
+      promised: f_1,
+      accepted_in: f_2,
+      accepted: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.promised {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.accepted_in {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.accepted {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Vote {
+  fn default() -> Self {
+    Vote{
+      promised: None,
+      accepted_in: None,
+      accepted: None,
+    }
+  }
+}
+
+//
+// Report
+//
+
+/// A node's whole state in the consensus. Fields from 7 on refer to the configuration in `stamp`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Report {
+  /// The name of the sender's cluster.
+  pub network: Option<String>,
+  /// The sender as the voting member that it is, or asks to become.
+  pub sender: Option<Seat>,
+  /// The generation of the sender's record in the gossiped membership.
+  pub gossip_generation: Option<i64>,
+  /// True if the sender's process is exiting.
+  pub is_goodbye: Option<bool>,
+  pub stamp: Option<Stamp>,
+  /// The configuration itself. It is left out if the receiver is known to have it.
+  pub configuration: Option<Configuration>,
+  pub vote: Option<Vote>,
+  /// True once the sender's leases to all members that the accepted configuration removes have expired.
+  pub vote_counts: Option<bool>,
+  /// The voters with which the sender has had no contact for a long time.
+  pub unheard: Option<Vec<i64>>,
+  /// Processes that have exited, and whose votes are on disk, so that they may return.
+  pub exited: Option<Vec<NodeId>>,
+  /// Processes that have exited and whose votes are lost for good.
+  pub lost: Option<Vec<NodeId>>,
+  /// Members that an operator has declared gone.
+  pub declared: Option<Vec<NodeId>>,
+  /// While placements follow gossip, the last placement in which the sender served.
+  pub served: Option<Vec<NodeId>>,
+  /// In a reply, true if the sender grants the caller a lease for two seconds from the start of the call.
+  pub grants: Option<bool>,
+}
+
+impl Report {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>> {
+    Report {
+      network: network.into(),
+      sender: sender.into(),
+      gossip_generation: gossip_generation.into(),
+      is_goodbye: is_goodbye.into(),
+      stamp: stamp.into(),
+      configuration: configuration.into(),
+      vote: vote.into(),
+      vote_counts: vote_counts.into(),
+      unheard: unheard.into(),
+      exited: exited.into(),
+      lost: lost.into(),
+      declared: declared.into(),
+      served: served.into(),
+      grants: grants.into(),
+    }
+  }
+}
+
+impl TSerializable for Report {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Report> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = Some("".to_owned());
+    let mut f_2: Option<Seat> = None;
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<Stamp> = None;
+    let mut f_6: Option<Configuration> = None;
+    let mut f_7: Option<Vote> = None;
+    let mut f_8: Option<bool> = Some(false);
+    let mut f_9: Option<Vec<i64>> = Some(Vec::new());
+    let mut f_10: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_11: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_12: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_13: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_14: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Seat::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = Stamp::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = Configuration::read_from_in_protocol(i_prot)?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = Vote::read_from_in_protocol(i_prot)?;
+          f_7 = Some(val);
+        },
+        8 => {
+          let val = i_prot.read_bool()?;
+          f_8 = Some(val);
+        },
+        9 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_22 = i_prot.read_i64()?;
+            val.push(list_elem_22);
+          }
+          i_prot.read_list_end()?;
+          f_9 = Some(val);
+        },
+        10 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
+          }
+          i_prot.read_list_end()?;
+          f_10 = Some(val);
+        },
+        11 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
+          }
+          i_prot.read_list_end()?;
+          f_11 = Some(val);
+        },
+        12 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
+          }
+          i_prot.read_list_end()?;
+          f_12 = Some(val);
+        },
+        13 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
+          }
+          i_prot.read_list_end()?;
+          f_13 = Some(val);
+        },
+        14 => {
+          let val = i_prot.read_bool()?;
+          f_14 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Report {
+      network: f_1,
+      sender: f_2,
+      gossip_generation: f_3,
+      is_goodbye: f_4,
+      stamp: f_5,
+      configuration: f_6,
+      vote: f_7,
+      vote_counts: f_8,
+      unheard: f_9,
+      exited: f_10,
+      lost: f_11,
+      declared: f_12,
+      served: f_13,
+      grants: f_14,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.sender {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.gossip_generation {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_goodbye {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.stamp {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.configuration {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 6))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.vote {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 7))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.vote_counts {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.unheard {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 9))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.exited {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 10))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.lost {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 11))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.declared {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 12))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.served {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 13))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.grants {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 14))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Report {
+  fn default() -> Self {
+    Report{
+      network: Some("".to_owned()),
+      sender: None,
+      gossip_generation: Some(0),
+      is_goodbye: Some(false),
+      stamp: None,
+      configuration: None,
+      vote: None,
+      vote_counts: Some(false),
+      unheard: Some(Vec::new()),
+      exited: Some(Vec::new()),
+      lost: Some(Vec::new()),
+      declared: Some(Vec::new()),
+      served: Some(Vec::new()),
+      grants: Some(false),
+    }
+  }
+}
+
+//
+// Promises
+//
+
+/// The contents of the file `promises` in a data directory.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Promises {
+  pub network: Option<String>,
+  pub voter: Option<i64>,
+  pub generation: Option<i64>,
+  pub configuration: Option<Configuration>,
+  pub vote: Option<Vote>,
+}
+
+impl Promises {
+  pub fn new<F1, F2, F3, F4, F5>(network: F1, voter: F2, generation: F3, configuration: F4, vote: F5) -> Promises where F1: Into<Option<String>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<Configuration>>, F5: Into<Option<Vote>> {
+    Promises {
+      network: network.into(),
+      voter: voter.into(),
+      generation: generation.into(),
+      configuration: configuration.into(),
+      vote: vote.into(),
+    }
+  }
+}
+
+impl TSerializable for Promises {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Promises> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = Some("".to_owned());
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<Configuration> = None;
+    let mut f_5: Option<Vote> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = Configuration::read_from_in_protocol(i_prot)?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = Vote::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Promises {
+      network: f_1,
+      voter: f_2,
+      generation: f_3,
+      configuration: f_4,
+      vote: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.voter {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.generation {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.configuration {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.vote {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Promises {
+  fn default() -> Self {
+    Promises{
+      network: Some("".to_owned()),
+      voter: Some(0),
+      generation: Some(0),
+      configuration: None,
+      vote: None,
+    }
+  }
+}
+
+//
 // Store service client
 //
 
 pub trait TStoreSyncClient : locator::TLocatorSyncClient {
+  /// The read of 2009. It returns an empty value for a missing key. Prefer `fetch`.
   fn get(&mut self, key: Vec<u8>) -> thrift::Result<Vec<u8>>;
+  /// The write of 2009, which is not acknowledged. Prefer `write`.
   fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()>;
-  /// Writes a value. Returns its version when it is in place on all owners.
+  /// Writes a value, and returns its version once all replicas have it.
   fn write(&mut self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64>;
-  /// Reads a value, if there is one.
+  /// Reads a key. The result has no value if the key is missing.
   fn fetch(&mut self, key: Vec<u8>) -> thrift::Result<ReadResult>;
-  /// Deletes a key. Was there a value?
+  /// Deletes a key, and returns true if it had a value.
   fn unset(&mut self, key: Vec<u8>) -> thrift::Result<bool>;
-  /// `write` if the key has that version, as `fetch` returned it; 0: if it has no value. Otherwise
-  /// the result `differs`. Refused beside nodes of the original, whose puts have no versions. Each
-  /// call is a write of its own: to repeat a call that broke, give `write_many` an id.
+  /// Writes a value only if the key has the given version, as returned by `fetch`. Version 0 means
+  /// only if the key has no value. If the condition is not met, the result has `differs` set.
+  /// 
+  /// Conditions are refused while the cluster has legacy nodes, whose puts have no versions. Each call
+  /// is a separate write. To retry safely after a broken connection, use `write_many` with an id.
   fn write_if(&mut self, key: Vec<u8>, value: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
-  /// `unset` on the same condition.
+  /// Deletes a key on the same condition as `write_if`.
   fn unset_if(&mut self, key: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
-  /// `write` or `unset` for each of these. Each takes effect by itself.
+  /// Writes or deletes several keys, and returns one result for each write. The call is not atomic:
+  /// each write succeeds or fails by itself. If the call throws, it has written nothing.
   fn write_many(&mut self, writes: Vec<Write>) -> thrift::Result<Vec<WriteResult>>;
-  /// `fetch` for each key.
+  /// Reads several keys. If their values do not fit into one reply, it returns results for the first
+  /// keys only (at least one). Ask again for the rest.
   fn fetch_many(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>>;
-  /// The next keys of the network with that prefix, in the order of their bytes: at most `limit`,
-  /// 65,536 or 4 MiB of them. The first page has an empty cursor, any other that of the page
-  /// before. A key that has a value all the while is in exactly one page, a deleted one in none.
-  /// A page of any size takes a walk through all keys of the network: ask for large ones. Refused
-  /// if a member does not answer within ten seconds, or in a split may have other keys.
+  /// Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
+  /// never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
+  /// the previous page after that. A key that has a value throughout the listing appears exactly once.
+  /// 
+  /// Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
+  /// a member does not answer within ten seconds, or if keys may be beyond a network partition.
   fn list_keys(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
-  /// Refused by a node that has not joined its network yet, and may know no other member.
+  /// Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
   fn topology(&mut self) -> thrift::Result<Topology>;
-  /// The next keys of that range whose primary the callee is in that placement, with their values
-  /// or without. Refused unless the callee is settled in it (see `stats`), so that a client that
-  /// scans all members at one placement sees every key once. An application exception if keys may
-  /// be on the other side of a split: asking again does not help.
+  /// Returns the next page of the keys in `range` for which this node is the primary. The call is
+  /// refused unless the node is settled in the given placement (see `stats`), so a client that scans
+  /// all members with the same placement id sees every key once. If keys may be beyond a network
+  /// partition, it throws an application exception instead, because asking again would not help.
   fn scan(&mut self, placement_id: i64, cursor: Cursor, range: KeyRange, with_values: bool) -> thrift::Result<ScannedKeys>;
-  /// Forwards writes to their primary, the process of that generation, which assigns their
-  /// versions. A process that was declared down since then refuses: the caller has turned
-  /// to another primary. Without writes only the clock is returned.
+  /// Executes writes at their primary, which assigns their versions. `generation` names the process
+  /// that the caller expects. A process that has been declared down since then does nothing, because
+  /// the caller may have turned to another primary. With no writes, the call just returns the clock.
   fn write_as_primary(&mut self, writes: Vec<Write>, generation: i64) -> thrift::Result<PrimaryReply>;
-  /// Keeps copies, as one of their owners, for a primary with that current placement. All its
-  /// writes with smaller sequence numbers than `finished` are finished: their copies can be read.
-  fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
-  /// Waits, for a second at most, until the callee, the process of that generation, has finished
-  /// the write of that sequence number. Is it?
-  fn wait_until_finished(&mut self, generation: i64, sequence: i64) -> thrift::Result<bool>;
-  /// What became of these writes, if the callee knows. Version 0: it does not; -2: it does not
-  /// know yet.
-  fn recall_writes(&mut self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
-  /// What the callee holds for each key as an owner in that placement.
-  fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
-  /// Does the callee have that placement too, with this member in it? If so it confirms no node
-  /// without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
-  fn confirm(&mut self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
-  /// Exchanges votes and leases, where splits stop a store.
-  fn report(&mut self, report: Report) -> thrift::Result<Report>;
-  /// Exchanges the state of the rebalance.
-  fn rebalance_status(&mut self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
-  /// Copies a page of what the puller owns.
-  fn pull(&mut self, pull: Pull) -> thrift::Result<Page>;
-  /// What became of the recent writes of the keys that `pull` is for, from that place on; 0 at first.
-  /// To be called when all pages were copied.
-  fn pull_writes(&mut self, pull: Pull, place: i64) -> thrift::Result<RecentWrites>;
-  /// What the callee holds. `count_primary` also asks for the number of its primary keys.
+  /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
   fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats>;
-  /// What the callee holds of a key, as an owner or not. For programs that explain a store.
+  /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn held_copy(&mut self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
+  /// Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
+  /// primary with a sequence number below `finished` are committed, so the replica may serve them.
+  fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
+  /// Waits up to half a second for the process of this generation to commit its write with this
+  /// sequence number. Returns true if the write is committed.
+  fn wait_until_finished(&mut self, generation: i64, sequence: i64) -> thrift::Result<bool>;
+  /// Looks writes up in this node's result cache. Version 0 in a result means that the node does not
+  /// know the write, and -2 means that the result is not certain yet.
+  fn recall_writes(&mut self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
+  /// Reads keys from this node's own table, as their replica in the given placement.
+  fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
+  /// Returns true if this node has the given placement and `member` is in it. The node then confirms
+  /// no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
+  /// `report` while some member is too old to know that method.
+  fn confirm(&mut self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
+  /// Exchanges votes and leases in a cluster that runs with `--on-split stop`.
+  fn report(&mut self, report: Report) -> thrift::Result<Report>;
+  /// Exchanges the progress of the rebalance.
+  fn rebalance_status(&mut self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
+  /// Returns a page of the keys that the puller replicates.
+  fn pull(&mut self, pull: Pull) -> thrift::Result<Page>;
+  /// Returns a page of cached write results for the keys of `pull`. The puller calls this after it has
+  /// copied all keys, with `place` 0 at first and `next_place` after that.
+  fn pull_writes(&mut self, pull: Pull, place: i64) -> thrift::Result<RecentWrites>;
 }
 
 pub trait TStoreSyncClientMarker {}
@@ -5248,6 +5419,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("stats", TMessageType::Call, self.sequence_number());
+        let call_args = StoreStatsArgs { count_primary };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("stats", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreStatsResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn held_copy(&mut self, key: Vec<u8>) -> thrift::Result<HeldCopy> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Call, self.sequence_number());
+        let call_args = StoreHeldCopyArgs { key };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("held_copy", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreHeldCopyResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult> {
     (
       {
@@ -5491,60 +5716,6 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
-  fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats> {
-    (
-      {
-        self.increment_sequence_number();
-        let message_ident = TMessageIdentifier::new("stats", TMessageType::Call, self.sequence_number());
-        let call_args = StoreStatsArgs { count_primary };
-        self.o_prot_mut().write_message_begin(&message_ident)?;
-        call_args.write_to_out_protocol(self.o_prot_mut())?;
-        self.o_prot_mut().write_message_end()?;
-        self.o_prot_mut().flush()
-      }
-    )?;
-    {
-      let message_ident = self.i_prot_mut().read_message_begin()?;
-      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
-      verify_expected_service_call("stats", &message_ident.name)?;
-      if message_ident.message_type == TMessageType::Exception {
-        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
-        self.i_prot_mut().read_message_end()?;
-        return Err(thrift::Error::Application(remote_error))
-      }
-      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
-      let result = StoreStatsResult::read_from_in_protocol(self.i_prot_mut())?;
-      self.i_prot_mut().read_message_end()?;
-      result.ok_or()
-    }
-  }
-  fn held_copy(&mut self, key: Vec<u8>) -> thrift::Result<HeldCopy> {
-    (
-      {
-        self.increment_sequence_number();
-        let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Call, self.sequence_number());
-        let call_args = StoreHeldCopyArgs { key };
-        self.o_prot_mut().write_message_begin(&message_ident)?;
-        call_args.write_to_out_protocol(self.o_prot_mut())?;
-        self.o_prot_mut().write_message_end()?;
-        self.o_prot_mut().flush()
-      }
-    )?;
-    {
-      let message_ident = self.i_prot_mut().read_message_begin()?;
-      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
-      verify_expected_service_call("held_copy", &message_ident.name)?;
-      if message_ident.message_type == TMessageType::Exception {
-        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
-        self.i_prot_mut().read_message_end()?;
-        return Err(thrift::Error::Application(remote_error))
-      }
-      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
-      let result = StoreHeldCopyResult::read_from_in_protocol(self.i_prot_mut())?;
-      self.i_prot_mut().read_message_end()?;
-      result.ok_or()
-    }
-  }
 }
 
 //
@@ -5552,68 +5723,76 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
 //
 
 pub trait StoreSyncHandler : locator::LocatorSyncHandler {
+  /// The read of 2009. It returns an empty value for a missing key. Prefer `fetch`.
   fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>>;
+  /// The write of 2009, which is not acknowledged. Prefer `write`.
   fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()>;
-  /// Writes a value. Returns its version when it is in place on all owners.
+  /// Writes a value, and returns its version once all replicas have it.
   fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64>;
-  /// Reads a value, if there is one.
+  /// Reads a key. The result has no value if the key is missing.
   fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<ReadResult>;
-  /// Deletes a key. Was there a value?
+  /// Deletes a key, and returns true if it had a value.
   fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool>;
-  /// `write` if the key has that version, as `fetch` returned it; 0: if it has no value. Otherwise
-  /// the result `differs`. Refused beside nodes of the original, whose puts have no versions. Each
-  /// call is a write of its own: to repeat a call that broke, give `write_many` an id.
+  /// Writes a value only if the key has the given version, as returned by `fetch`. Version 0 means
+  /// only if the key has no value. If the condition is not met, the result has `differs` set.
+  /// 
+  /// Conditions are refused while the cluster has legacy nodes, whose puts have no versions. Each call
+  /// is a separate write. To retry safely after a broken connection, use `write_many` with an id.
   fn handle_write_if(&self, key: Vec<u8>, value: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
-  /// `unset` on the same condition.
+  /// Deletes a key on the same condition as `write_if`.
   fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
-  /// `write` or `unset` for each of these. Each takes effect by itself.
+  /// Writes or deletes several keys, and returns one result for each write. The call is not atomic:
+  /// each write succeeds or fails by itself. If the call throws, it has written nothing.
   fn handle_write_many(&self, writes: Vec<Write>) -> thrift::Result<Vec<WriteResult>>;
-  /// `fetch` for each key.
+  /// Reads several keys. If their values do not fit into one reply, it returns results for the first
+  /// keys only (at least one). Ask again for the rest.
   fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>>;
-  /// The next keys of the network with that prefix, in the order of their bytes: at most `limit`,
-  /// 65,536 or 4 MiB of them. The first page has an empty cursor, any other that of the page
-  /// before. A key that has a value all the while is in exactly one page, a deleted one in none.
-  /// A page of any size takes a walk through all keys of the network: ask for large ones. Refused
-  /// if a member does not answer within ten seconds, or in a split may have other keys.
+  /// Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
+  /// never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
+  /// the previous page after that. A key that has a value throughout the listing appears exactly once.
+  /// 
+  /// Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
+  /// a member does not answer within ten seconds, or if keys may be beyond a network partition.
   fn handle_list_keys(&self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
-  /// Refused by a node that has not joined its network yet, and may know no other member.
+  /// Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
   fn handle_topology(&self) -> thrift::Result<Topology>;
-  /// The next keys of that range whose primary the callee is in that placement, with their values
-  /// or without. Refused unless the callee is settled in it (see `stats`), so that a client that
-  /// scans all members at one placement sees every key once. An application exception if keys may
-  /// be on the other side of a split: asking again does not help.
+  /// Returns the next page of the keys in `range` for which this node is the primary. The call is
+  /// refused unless the node is settled in the given placement (see `stats`), so a client that scans
+  /// all members with the same placement id sees every key once. If keys may be beyond a network
+  /// partition, it throws an application exception instead, because asking again would not help.
   fn handle_scan(&self, placement_id: i64, cursor: Cursor, range: KeyRange, with_values: bool) -> thrift::Result<ScannedKeys>;
-  /// Forwards writes to their primary, the process of that generation, which assigns their
-  /// versions. A process that was declared down since then refuses: the caller has turned
-  /// to another primary. Without writes only the clock is returned.
+  /// Executes writes at their primary, which assigns their versions. `generation` names the process
+  /// that the caller expects. A process that has been declared down since then does nothing, because
+  /// the caller may have turned to another primary. With no writes, the call just returns the clock.
   fn handle_write_as_primary(&self, writes: Vec<Write>, generation: i64) -> thrift::Result<PrimaryReply>;
-  /// Keeps copies, as one of their owners, for a primary with that current placement. All its
-  /// writes with smaller sequence numbers than `finished` are finished: their copies can be read.
-  fn handle_replicate(&self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
-  /// Waits, for a second at most, until the callee, the process of that generation, has finished
-  /// the write of that sequence number. Is it?
-  fn handle_wait_until_finished(&self, generation: i64, sequence: i64) -> thrift::Result<bool>;
-  /// What became of these writes, if the callee knows. Version 0: it does not; -2: it does not
-  /// know yet.
-  fn handle_recall_writes(&self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
-  /// What the callee holds for each key as an owner in that placement.
-  fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
-  /// Does the callee have that placement too, with this member in it? If so it confirms no node
-  /// without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
-  fn handle_confirm(&self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
-  /// Exchanges votes and leases, where splits stop a store.
-  fn handle_report(&self, report: Report) -> thrift::Result<Report>;
-  /// Exchanges the state of the rebalance.
-  fn handle_rebalance_status(&self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
-  /// Copies a page of what the puller owns.
-  fn handle_pull(&self, pull: Pull) -> thrift::Result<Page>;
-  /// What became of the recent writes of the keys that `pull` is for, from that place on; 0 at first.
-  /// To be called when all pages were copied.
-  fn handle_pull_writes(&self, pull: Pull, place: i64) -> thrift::Result<RecentWrites>;
-  /// What the callee holds. `count_primary` also asks for the number of its primary keys.
+  /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
   fn handle_stats(&self, count_primary: bool) -> thrift::Result<NodeStats>;
-  /// What the callee holds of a key, as an owner or not. For programs that explain a store.
+  /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
+  /// Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
+  /// primary with a sequence number below `finished` are committed, so the replica may serve them.
+  fn handle_replicate(&self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
+  /// Waits up to half a second for the process of this generation to commit its write with this
+  /// sequence number. Returns true if the write is committed.
+  fn handle_wait_until_finished(&self, generation: i64, sequence: i64) -> thrift::Result<bool>;
+  /// Looks writes up in this node's result cache. Version 0 in a result means that the node does not
+  /// know the write, and -2 means that the result is not certain yet.
+  fn handle_recall_writes(&self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
+  /// Reads keys from this node's own table, as their replica in the given placement.
+  fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
+  /// Returns true if this node has the given placement and `member` is in it. The node then confirms
+  /// no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
+  /// `report` while some member is too old to know that method.
+  fn handle_confirm(&self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
+  /// Exchanges votes and leases in a cluster that runs with `--on-split stop`.
+  fn handle_report(&self, report: Report) -> thrift::Result<Report>;
+  /// Exchanges the progress of the rebalance.
+  fn handle_rebalance_status(&self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
+  /// Returns a page of the keys that the puller replicates.
+  fn handle_pull(&self, pull: Pull) -> thrift::Result<Page>;
+  /// Returns a page of cached write results for the keys of `pull`. The puller calls this after it has
+  /// copied all keys, with `place` 0 at first and `next_place` after that.
+  fn handle_pull_writes(&self, pull: Pull, place: i64) -> thrift::Result<RecentWrites>;
 }
 
 pub struct StoreSyncProcessor<H: StoreSyncHandler> {
@@ -5665,6 +5844,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   fn process_write_as_primary(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_write_as_primary(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_stats(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_stats(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_held_copy(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_held_copy(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_replicate(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_replicate(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -5691,12 +5876,6 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_pull_writes(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_pull_writes(&self.handler, incoming_sequence_number, i_prot, o_prot)
-  }
-  fn process_stats(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    TStoreProcessFunctions::process_stats(&self.handler, incoming_sequence_number, i_prot, o_prot)
-  }
-  fn process_held_copy(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    TStoreProcessFunctions::process_held_copy(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -6475,6 +6654,80 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_stats<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreStatsArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_stats(args.count_primary) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("stats", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreStatsResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("stats", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("stats", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_held_copy<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreHeldCopyArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_held_copy(args.key) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreHeldCopyResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_replicate<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreReplicateArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_replicate(args.primary, args.copies, args.placement_id, args.finished) {
@@ -6992,80 +7245,6 @@ impl TStoreProcessFunctions {
       },
     }
   }
-  pub fn process_stats<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let args = StoreStatsArgs::read_from_in_protocol(i_prot)?;
-    match handler.handle_stats(args.count_primary) {
-      Ok(handler_return) => {
-        let message_ident = TMessageIdentifier::new("stats", TMessageType::Reply, incoming_sequence_number);
-        o_prot.write_message_begin(&message_ident)?;
-        let ret = StoreStatsResult { result_value: Some(handler_return) };
-        ret.write_to_out_protocol(o_prot)?;
-        o_prot.write_message_end()?;
-        o_prot.flush()
-      },
-      Err(e) => {
-        match e {
-          thrift::Error::Application(app_err) => {
-            let message_ident = TMessageIdentifier::new("stats", TMessageType::Exception, incoming_sequence_number);
-            o_prot.write_message_begin(&message_ident)?;
-            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
-            o_prot.write_message_end()?;
-            o_prot.flush()
-          },
-          _ => {
-            let ret_err = {
-              ApplicationError::new(
-                ApplicationErrorKind::Unknown,
-                e.to_string()
-              )
-            };
-            let message_ident = TMessageIdentifier::new("stats", TMessageType::Exception, incoming_sequence_number);
-            o_prot.write_message_begin(&message_ident)?;
-            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
-            o_prot.write_message_end()?;
-            o_prot.flush()
-          },
-        }
-      },
-    }
-  }
-  pub fn process_held_copy<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let args = StoreHeldCopyArgs::read_from_in_protocol(i_prot)?;
-    match handler.handle_held_copy(args.key) {
-      Ok(handler_return) => {
-        let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Reply, incoming_sequence_number);
-        o_prot.write_message_begin(&message_ident)?;
-        let ret = StoreHeldCopyResult { result_value: Some(handler_return) };
-        ret.write_to_out_protocol(o_prot)?;
-        o_prot.write_message_end()?;
-        o_prot.flush()
-      },
-      Err(e) => {
-        match e {
-          thrift::Error::Application(app_err) => {
-            let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Exception, incoming_sequence_number);
-            o_prot.write_message_begin(&message_ident)?;
-            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
-            o_prot.write_message_end()?;
-            o_prot.flush()
-          },
-          _ => {
-            let ret_err = {
-              ApplicationError::new(
-                ApplicationErrorKind::Unknown,
-                e.to_string()
-              )
-            };
-            let message_ident = TMessageIdentifier::new("held_copy", TMessageType::Exception, incoming_sequence_number);
-            o_prot.write_message_begin(&message_ident)?;
-            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
-            o_prot.write_message_end()?;
-            o_prot.flush()
-          },
-        }
-      },
-    }
-  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -7111,6 +7290,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "write_as_primary" => {
         self.process_write_as_primary(message_ident.sequence_number, i_prot, o_prot)
       },
+      "stats" => {
+        self.process_stats(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "held_copy" => {
+        self.process_held_copy(message_ident.sequence_number, i_prot, o_prot)
+      },
       "replicate" => {
         self.process_replicate(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -7137,12 +7322,6 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "pull_writes" => {
         self.process_pull_writes(message_ident.sequence_number, i_prot, o_prot)
-      },
-      "stats" => {
-        self.process_stats(message_ident.sequence_number, i_prot, o_prot)
-      },
-      "held_copy" => {
-        self.process_held_copy(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -8904,6 +9083,228 @@ impl StoreWriteAsPrimaryResult {
 }
 
 //
+// StoreStatsArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreStatsArgs {
+  count_primary: bool,
+}
+
+impl StoreStatsArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreStatsArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bool()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreStatsArgs.count_primary", &f_1)?;
+    let ret = StoreStatsArgs {
+      count_primary: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 1))?;
+    o_prot.write_bool(self.count_primary)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreStatsResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreStatsResult {
+  result_value: Option<NodeStats>,
+}
+
+impl StoreStatsResult {
+  fn ok_or(self) -> thrift::Result<NodeStats> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreStats"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreStatsResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<NodeStats> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = NodeStats::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreStatsResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreHeldCopyArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreHeldCopyArgs {
+  key: Vec<u8>,
+}
+
+impl StoreHeldCopyArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreHeldCopyArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreHeldCopyArgs.key", &f_1)?;
+    let ret = StoreHeldCopyArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreHeldCopyResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreHeldCopyResult {
+  result_value: Option<HeldCopy>,
+}
+
+impl StoreHeldCopyResult {
+  fn ok_or(self) -> thrift::Result<HeldCopy> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreHeldCopy"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreHeldCopyResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<HeldCopy> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = HeldCopy::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreHeldCopyResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreReplicateArgs
 //
 
@@ -10144,228 +10545,6 @@ impl StorePullWritesResult {
     }
     if let Some(ref fld_var) = self.refused {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
-// StoreStatsArgs
-//
-
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-struct StoreStatsArgs {
-  count_primary: bool,
-}
-
-impl StoreStatsArgs {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreStatsArgs> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<bool> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_bool()?;
-          f_1 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    verify_required_field_exists("StoreStatsArgs.count_primary", &f_1)?;
-    let ret = StoreStatsArgs {
-      count_primary: f_1.expect("auto-generated code should have checked for presence of required fields"),
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 1))?;
-    o_prot.write_bool(self.count_primary)?;
-    o_prot.write_field_end()?;
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
-// StoreStatsResult
-//
-
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-struct StoreStatsResult {
-  result_value: Option<NodeStats>,
-}
-
-impl StoreStatsResult {
-  fn ok_or(self) -> thrift::Result<NodeStats> {
-    if self.result_value.is_some() {
-      Ok(self.result_value.unwrap())
-    } else {
-      Err(
-        thrift::Error::Application(
-          ApplicationError::new(
-            ApplicationErrorKind::MissingResult,
-            "no result received for StoreStats"
-          )
-        )
-      )
-    }
-  }
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreStatsResult> {
-    i_prot.read_struct_begin()?;
-    let mut f_0: Option<NodeStats> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        0 => {
-          let val = NodeStats::read_from_in_protocol(i_prot)?;
-          f_0 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = StoreStatsResult {
-      result_value: f_0,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
-      fld_var.write_to_out_protocol(o_prot)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
-// StoreHeldCopyArgs
-//
-
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-struct StoreHeldCopyArgs {
-  key: Vec<u8>,
-}
-
-impl StoreHeldCopyArgs {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreHeldCopyArgs> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<u8>> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let val = i_prot.read_bytes()?;
-          f_1 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    verify_required_field_exists("StoreHeldCopyArgs.key", &f_1)?;
-    let ret = StoreHeldCopyArgs {
-      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
-    o_prot.write_bytes(&self.key)?;
-    o_prot.write_field_end()?;
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-//
-// StoreHeldCopyResult
-//
-
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-struct StoreHeldCopyResult {
-  result_value: Option<HeldCopy>,
-}
-
-impl StoreHeldCopyResult {
-  fn ok_or(self) -> thrift::Result<HeldCopy> {
-    if self.result_value.is_some() {
-      Ok(self.result_value.unwrap())
-    } else {
-      Err(
-        thrift::Error::Application(
-          ApplicationError::new(
-            ApplicationErrorKind::MissingResult,
-            "no result received for StoreHeldCopy"
-          )
-        )
-      )
-    }
-  }
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreHeldCopyResult> {
-    i_prot.read_struct_begin()?;
-    let mut f_0: Option<HeldCopy> = None;
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        0 => {
-          let val = HeldCopy::read_from_in_protocol(i_prot)?;
-          f_0 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = StoreHeldCopyResult {
-      result_value: f_0,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.result_value {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }

@@ -1,5 +1,7 @@
 //! `StoreLimits`: what a store accepts.
 
+use crate::refusal::{RefusalKind, StoreError};
+
 /// The limits of one store. A write beyond them is refused, and nothing is lost.
 #[derive(Debug, Clone)]
 pub struct StoreLimits {
@@ -54,20 +56,28 @@ impl StoreLimits {
         growth: usize,
         used: usize,
     ) -> Result<(), String> {
-        if key > self.key {
-            let max = self.key;
-            return Err(format!("a key of {key} bytes; at most {max} are accepted"));
+        self.check_sizes(key, value)?;
+        Ok(self.check_memory(growth, used)?)
+    }
+
+    /// Checks the lengths of a key and a value.
+    pub(crate) fn check_sizes(&self, key: usize, value: usize) -> Result<(), StoreError> {
+        for (what, length, max) in [("key", key, self.key), ("value", value, self.value)] {
+            if length > max {
+                let reason = format!("the {what} has {length} bytes; at most {max} are accepted");
+                return Err(RefusalKind::OverLimit.because(reason));
+            }
         }
-        if value > self.value {
-            let max = self.value;
-            return Err(format!(
-                "a value of {value} bytes; at most {max} are accepted"
-            ));
-        }
+        Ok(())
+    }
+
+    /// Checks that `growth` more bytes fit into memory when `used` bytes are taken.
+    pub(crate) fn check_memory(&self, growth: usize, used: usize) -> Result<(), StoreError> {
         if growth > 0 && used.saturating_add(growth) > self.memory {
-            return Err(format!(
-                "the memory for keys and values is full ({used} bytes are used)"
-            ));
+            return Err(RefusalKind::OutOfSpace.because(format!(
+                "the memory for keys and values is full ({used} bytes are used); delete keys, add \
+                 nodes or raise --max-memory"
+            )));
         }
         Ok(())
     }

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use super::placement::NodeId;
-use super::types::{Mutation, Refusal, expiry_of};
+use super::types::{Mutation, expiry_of};
 use super::versions::{Entry, Value};
+use crate::refusal::StoreError;
 use crate::sys::{Instant, random_bits};
 
-/// Why a write is refused beside nodes of the original.
-const NO_VERSIONS: &str = "there are nodes of the original, whose puts have no versions: a write \
-                           cannot depend on one";
+/// Why a conditional write is refused while the cluster has legacy nodes.
+const NO_VERSIONS: &str = "conditional writes are not supported while the cluster has legacy nodes, \
+                           whose puts have no versions";
 
-const NO_EXPIRY: &str = "there are nodes of the original, which keep a value until it is deleted: \
-                         it cannot expire";
+/// Why a write with an expiry is refused while the cluster has legacy nodes.
+const NO_EXPIRY: &str = "a value cannot expire while the cluster has legacy nodes, which keep every \
+                         value until it is deleted";
 
 /// Names one write among all. Both numbers are random; the writes of one call may have successive
 /// `number`s. A client of an older version keeps its `origin`.
@@ -132,11 +134,13 @@ impl WriteRequest {
         self.value.is_none() || self.condition.is_some()
     }
 
-    /// Why it is refused beside nodes of the original, if it is.
+    /// Returns why a cluster with legacy nodes cannot execute this write, or None if it can.
     pub fn refusal_if_mixed(&self) -> Option<&'static str> {
+        if self.expires.is_some() {
+            return Some(NO_EXPIRY);
+        }
         match self.condition {
-            _ if self.expires.is_some() => Some(NO_EXPIRY),
-            // An expired value is deleted there too.
+            // This is how an expired value is deleted, which must keep working when a legacy node joins.
             Some(Condition::Version(0)) if self.value.is_none() => None,
             Some(Condition::Version(_)) => Some(NO_VERSIONS),
             Some(Condition::Unchanged(_)) | None => None,
@@ -208,13 +212,14 @@ pub enum WriteReply {
     NotPrimary,
     /// It may be in progress: ask again with the same id.
     Unfinished,
-    /// It has not taken effect and never will.
-    Refused(Refusal),
+    /// The write was refused. A refusal by a primary is final, but a node that forwards the write may
+    /// also report an unknown outcome.
+    Refused(StoreError),
 }
 
 impl WriteReply {
     /// The result of the write. None if it needs another attempt.
-    pub fn into_result(self) -> Option<Result<WriteOutcome, Refusal>> {
+    pub fn into_result(self) -> Option<Result<WriteOutcome, StoreError>> {
         match self {
             WriteReply::Done(outcome) => Some(Ok(outcome)),
             WriteReply::Refused(why) => Some(Err(why)),

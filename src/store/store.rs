@@ -37,6 +37,7 @@ use crate::diststore::KeyPage;
 use crate::error::Error;
 use crate::location::Location;
 use crate::node::Node;
+use crate::refusal::StoreError;
 use crate::shutdown::Shutdown;
 
 /// One node's store: its table, its part in the rebalance, its connections to others.
@@ -148,7 +149,7 @@ impl Store {
     /// # Errors
     /// No owner could be asked in that time.
     pub fn fetch(&self, key: &[u8]) -> Result<Option<Entry>, Refusal> {
-        self.fetcher.fetch_until(key, call_deadline())
+        Ok(self.fetcher.fetch_until(key, call_deadline())?)
     }
 
     /// [`fetch`](Store::fetch) of several keys: of as many of the first ones, at least one, as
@@ -157,7 +158,7 @@ impl Store {
     /// # Errors
     /// No owner of one of them could be asked in time.
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, Refusal> {
-        self.fetcher.fetch_many(keys)
+        Ok(self.fetcher.fetch_many(keys)?)
     }
 
     /// A page of the keys of the network with that prefix, from `cursor` on. Blocks for some ten
@@ -166,7 +167,7 @@ impl Store {
     /// # Errors
     /// The limit is not positive; another listing takes long; a member does not answer in time.
     pub fn list_keys(&self, prefix: &[u8], cursor: &[u8], limit: i32) -> Result<KeyPage, Refusal> {
-        self.lister.list_keys(prefix, cursor, limit)
+        Ok(self.lister.list_keys(prefix, cursor, limit)?)
     }
 
     /// Writes `value`, or deletes the key without one. Returns when the write is in place on
@@ -174,9 +175,10 @@ impl Store {
     ///
     /// # Errors
     /// The key or the value is too long, an owner has no room, or no primary could be reached
-    /// in that time. Unless the reason says so, the write has not taken effect and never will.
+    /// in that time. In the last case the write may have taken effect. Use
+    /// [`try_write`](Store::try_write) to tell these cases apart.
     pub fn write(&self, key: &[u8], value: Option<Vec<u8>>) -> Result<WriteOutcome, Refusal> {
-        self.writer.write(key, value.as_deref(), None)
+        Ok(self.try_write(key, value.as_deref(), None)?)
     }
 
     /// [`write`](Store::write) if the key has that version; 0: if it has no value. Otherwise nothing
@@ -190,7 +192,21 @@ impl Store {
         value: Option<Vec<u8>>,
         version: i64,
     ) -> Result<WriteOutcome, Refusal> {
-        self.writer.write(key, value.as_deref(), Some(version))
+        Ok(self.try_write(key, value.as_deref(), Some(version))?)
+    }
+
+    /// Does the same as [`write`](Store::write), or as [`write_if`](Store::write_if) if `if_version` is
+    /// given, but returns a typed error.
+    ///
+    /// # Errors
+    /// The write was refused, or its outcome is unknown: see [`StoreError::may_have_taken_effect`].
+    pub fn try_write(
+        &self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        if_version: Option<i64>,
+    ) -> Result<WriteOutcome, StoreError> {
+        self.writer.write(key, value, if_version)
     }
 
     /// [`write`](Store::write) of several pairs. Each takes effect by itself, not all at one
@@ -203,7 +219,8 @@ impl Store {
         pairs: Vec<Mutation>,
     ) -> Result<Vec<Result<WriteOutcome, Refusal>>, Refusal> {
         let requests = pairs.into_iter().map(|pair| self.writer.request(pair));
-        self.writer.write_requests(requests.collect())
+        let results = self.writer.write_requests(requests.collect())?.into_iter();
+        Ok(results.map(|result| result.map_err(String::from)).collect())
     }
 
     /// Takes the reason why the store had to end, if it had to.

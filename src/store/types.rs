@@ -20,11 +20,8 @@ pub fn split_client(input: Input, output: Output) -> SplitStoreClient {
     SplitClient::new(StoreSyncClient::new, StoreSyncClient::new, (input, output))
 }
 
-/// Part of why a write was refused whose owners did not reply in time. Clients that write many know it by
-/// this: nodes tell no more than a text.
-pub(crate) const NOT_IN_TIME: &str = "could not be reached in time";
-
-/// Why a call was refused, for a person to read.
+/// The reason for a refused call, as text for people. [`StoreError`](crate::refusal::StoreError) also has
+/// the kind of the refusal.
 pub type Refusal = String;
 
 /// What to write: a key with its value, or without a value to delete it.

@@ -64,13 +64,6 @@ pub fn value_of(bytes: &Option<Vec<u8>>) -> Option<u64> {
     )
 }
 
-/// The guide: "A refused write has not taken effect and never will, unless the reason says that it may."
-fn has_no_effect(error: &Error) -> bool {
-    let reason = error.to_string();
-    matches!(error, Error::Remote(_, thrift::Error::User(_)))
-        && !reason.contains("may have taken effect")
-}
-
 impl Judge {
     fn records(&self) -> MutexGuard<'_, Records> {
         self.0.lock()
@@ -126,7 +119,7 @@ impl Judge {
         self.tell(key, start, wanted, done);
         match done {
             Ok(Some(kind)) => self.record(key, start, kind, true),
-            Err(e) if !has_no_effect(e) => self.record(key, start, wanted, false),
+            Err(e) if e.may_have_taken_effect() => self.record(key, start, wanted, false),
             Ok(None) | Err(_) => (),
         }
     }
@@ -185,7 +178,11 @@ impl Judge {
         let result = client.put_expiring(key.as_bytes(), &bytes_of(value), ttl, None);
         let kind = Kind::Write(value);
         self.wrote(key, start, kind, result.as_ref().map(|_| Some(kind)));
-        if !result.as_ref().is_err_and(has_no_effect) {
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(Error::may_have_taken_effect)
+        {
             self.record(key, start + ttl.saturating_sub(skew), Kind::Delete, false);
         }
         if result.is_ok() {

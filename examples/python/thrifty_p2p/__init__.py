@@ -5,14 +5,15 @@
     store = Store()  # THRIFTY_PEER, or a node on this host
     store["b"] = "banana"
 
-`Store` reads and writes keys. `Network` tells members, owners and events of any network. `Node` makes
-this process a member that takes its share of some work.
+`Store` reads and writes keys. `Network` reports the members of a cluster, the owners of keys and changes in
+membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
 
-The modules, bottom-up: errors, address, keys, ring, share, parallel, tls, connection, peers; on these
-network, router, status and store for clients; server and service for nodes. `gen` is generated.
+The modules, from the bottom up, are errors, address, keys, ring, share, parallel, tls, connection and peers.
+The clients (network, router, status, store) and the node (server, service) build on them. `gen` holds the
+generated Thrift stubs.
 """
 
-from .errors import Conflict, Error, Refused, Unavailable
+from .errors import Conflict, Error, RefusalKind, Refused, Unavailable
 from .network import Event, Network
 from .ring import Ring
 from .service import Node
@@ -30,6 +31,7 @@ __all__ = [
     "Node",
     "NodeStatus",
     "Page",
+    "RefusalKind",
     "Refused",
     "Ring",
     "Status",

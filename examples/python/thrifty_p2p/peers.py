@@ -1,7 +1,7 @@
-"""`Peers`: calls the nodes of one network over kept connections.
+"""`Peers` calls the nodes of one cluster over pooled connections.
 
-There is no lock and no thread, because `fork()` copies a held lock and drops other threads. Shared state
-is replaced as a whole, or changed by one operation of a dict or deque, which is atomic.
+This module uses no locks and no threads, because `fork()` copies a held lock and drops all other threads.
+Shared state is either replaced as a whole or changed by a single dict or deque operation, which is atomic.
 """
 
 from __future__ import annotations
@@ -17,28 +17,31 @@ from typing import TypeVar
 
 from .address import FIRST_PORT
 from .connection import FAILURES, CallFailed, Connection, now
-from .errors import Refused, Unavailable
+from .errors import Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
 from .tls import Tls
 
-QUESTION_TIMEOUT = 2.0  # seconds, for what a node answers without calling others
+QUESTION_TIMEOUT = 2.0  # seconds, for calls that a node answers without calling other nodes
 PROBE_TIMEOUT = 0.5
-PAUSE = 0.05  # before another attempt, on average
-FAILURE_PAUSE = 1.0  # for which a node that has failed is avoided
-MAX_IDLE = 60.0  # after which a connection is not used again: a firewall may have forgotten it
-MAX_KEPT = 64  # idle connections to one node
+PAUSE = 0.05  # the average pause before a retry
+FAILURE_PAUSE = 1.0  # how long a node is avoided after it failed
+MAX_IDLE = 60.0  # a connection that was idle for longer is dropped, as a firewall may have forgotten it
+MAX_KEPT = 64  # the most idle connections that are kept for one node
 PROBED = range(FIRST_PORT, FIRST_PORT + 10)
 
 T = TypeVar("T")
 
 
 def pause() -> None:
-    # The generator of `random` itself belongs to the program, which may have seeded it.
+    # The global generator of `random` belongs to the application, which may have seeded it.
     time.sleep(PAUSE * random.SystemRandom().uniform(0.5, 1.5))
 
 
 def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]) -> str:
-    """The first node on this host whose service types are wanted. Raises `Unavailable`."""
+    """Returns the first node on this host whose service types satisfy `is_wanted`.
+
+    Raises `Unavailable` if there is no such node.
+    """
     reasons = []
     for name in (f"127.0.0.1:{port}" for port in PROBED):
         try:
@@ -56,17 +59,20 @@ def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]
 
 
 class Peers:
-    """The given `seeds`, or a node of that service on this host, and the members that they have named."""
+    """The nodes that a client can call, and its connections to them.
+
+    It starts with the given `seeds`, or with a node on this host, and learns the other members from them.
+    """
 
     def __init__(self, seeds: list[str], service: str, tls: Tls | ssl.SSLContext | None) -> None:
         self._service, self._tls = service, tls
         self._context = tls.context() if isinstance(tls, Tls) else tls
         self.seeds = seeds or [find_peer(self._context, lambda types: service in types)]
-        self._names = self.seeds  # later the node that has answered last, and the members
-        self._network = ""  # its id, once a node has told one
+        self._names = self.seeds  # once known: the node that answered last, then all members
+        self._network = ""  # the cluster's id, once a node has reported it
         self._failed_at: dict[str, float] = {}
         self._idle: dict[str, deque[Connection]] = {}  # connections that no call uses
-        self._process = os.getpid()  # that opened them
+        self._process = os.getpid()  # the process that opened these connections
 
     def __reduce__(self) -> tuple[object, ...]:
         known = {"_names": self._names, "_network": self._network}
@@ -79,7 +85,7 @@ class Peers:
         return name in self._failed_at and now() < self._failed_at.get(name, 0.0) + FAILURE_PAUSE
 
     def in_order(self, others: Iterable[str] = ()) -> list[str]:
-        """The nodes of the network and these others; the one that failed last comes last."""
+        """Returns the known nodes and `others`, with the most recently failed node last."""
         names = dict.fromkeys([*self._names, *others])
         return sorted(names, key=lambda name: self._failed_at.get(name, 0.0))
 
@@ -89,11 +95,12 @@ class Peers:
             connection = self._take(name, max(timeout, PAUSE))
             try:
                 result = body(connection)
-            except BaseException:  # also ctrl-C: a late reply would be taken for that of the next call
+            except BaseException:  # ctrl-C too: the next call would mistake a late reply for its own
                 connection.close()
                 raise
         except ttypes.Refused as e:
-            raise Refused(f"{name} refuses: {e.reason}") from None
+            kind = refusal_kind(e.kind, e.reason or "")
+            raise Refused(f"{name} refuses: {e.reason}", kind=kind) from None
         except (CallFailed, *FAILURES) as e:
             self._failed_at[name] = now()
             self._idle.pop(name, None)
@@ -107,7 +114,7 @@ class Peers:
 
     def _take(self, name: str, timeout: float) -> Connection:
         if self._process != os.getpid():
-            # After a `fork()` the replies on these belong to the parent.
+            # After a `fork()` the replies on these connections belong to the parent.
             self._idle, self._process = {}, os.getpid()
         try:
             connection = self._idle[name].pop()
@@ -126,8 +133,10 @@ class Peers:
         wait: float = 0.0,
         others: Iterable[str] = (),
     ) -> T:
-        """Asks one node after another until one answers. A node may take `wait` seconds longer, and the
-        deadline is later by as much. Raises `Refused`, or `Unavailable`: at once if all failures are final.
+        """Asks one node after another until one answers.
+
+        `wait` extends both the time that a node may take and the deadline, for questions that block. Raises
+        `Refused` if a node refuses. Raises `Unavailable` at the deadline, or at once if no retry can help.
         """
         failures: dict[str, CallFailed] = {}
         while True:
@@ -143,9 +152,11 @@ class Peers:
             pause()
 
     def learn(self, question: Callable[[Connection], tuple[str, Iterable[str], T]], deadline: float) -> T:
-        """`ask` with a question that returns the name of the network, its members, and a result.
+        """Works like `ask`, and updates the list of members from the answer.
 
-        A node that has restarted into another network counts only if nobody is left of this one."""
+        `question` returns the name of the cluster, its members and a result. A node that has restarted into
+        another cluster is followed only if no node of the known cluster answers.
+        """
         foreign = []
 
         def of_this_network(node: Connection) -> tuple[str, list[str], T]:
@@ -153,7 +164,7 @@ class Peers:
             answer = network.partition("/")[2], [node.name, *members], result
             if self._network and answer[0] not in ("", self._network):
                 foreign.append(answer)
-                raise CallFailed(f"{node.name} belongs to another network", True)
+                raise CallFailed(f"{node.name} belongs to another cluster", True)
             return answer
 
         try:

@@ -1,7 +1,7 @@
-"""`Router`: brings reads and writes to the primaries of their keys, while nodes come and go.
+"""`Router` sends reads and writes to the primaries of their keys while nodes join, leave and fail.
 
-While a primary does not answer, another node is called, which forwards. A write has one id in all its
-attempts, so it takes effect once, however often it is sent.
+If a primary does not answer, the router calls another node, which forwards the call. A write carries the
+same id in all its attempts, so it takes effect only once however often it is sent.
 """
 
 from __future__ import annotations
@@ -14,25 +14,23 @@ from typing import NamedTuple, TypeVar
 
 from .address import name_of
 from .connection import CallFailed, Connection, now
-from .errors import Refused, Unavailable
+from .errors import Error, RefusalKind, Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
 from .peers import Peers, pause
 from .ring import Ring
 
-ATTEMPT_TIMEOUT = 5.0  # seconds; longer than it takes the nodes to find out that one of them hangs
-DETECTION = 3.0  # about as long as that takes: no other node can answer sooner
-TOPOLOGY_AGE = 1.0  # after which the members are asked for again
-NOT_IN_TIME = "could not be reached in time"  # by this text a node tells that it has given up
-IN_DOUBT = "may have taken effect"
+ATTEMPT_TIMEOUT = 5.0  # seconds; longer than the cluster needs to detect a node that hangs
+DETECTION = 3.0  # roughly how long that detection takes; no other node can answer sooner
+TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
 
 T = TypeVar("T")
 
 
 class Topology(NamedTuple):
-    """Where keys are. The rings are empty while the nodes must route every call."""
+    """Says which node serves each key. The rings are empty while the nodes must route every call."""
 
     ring: Ring
-    read_ring: Ring  # during a rebalance a key is read where it was
+    read_ring: Ring  # during a rebalance, a key is read at its previous primary
     readers: set[str]  # the nodes of `read_ring` whose processes are still members
 
     def primary(self, key: bytes, reads: bool) -> str | None:
@@ -42,7 +40,7 @@ class Topology(NamedTuple):
 
 
 class Router:
-    """Shared by threads without a lock, like its `Peers`. Raises `Refused` and `Unavailable`."""
+    """Threads may share a router without a lock. Its methods raise `Refused` and `Unavailable`."""
 
     def __init__(self, peers: Peers, timeout: float) -> None:
         self._peers, self._timeout = peers, timeout
@@ -53,17 +51,17 @@ class Router:
         return Router, (self._peers, self._timeout)
 
     def read(self, keys: list[bytes]) -> list[ttypes.ReadResult]:
-        """What these keys have. They fit into one message."""
+        """Reads these keys, which must fit into one message."""
 
         def attempt(indexes: list[int], node: Connection) -> list[ttypes.ReadResult]:
-            if len(indexes) == 1:  # for which a node has a fast path
+            if len(indexes) == 1:  # nodes have a fast path for a single key
                 return [node.stub.fetch(keys[indexes[0]])]
             return list(node.stub.fetch_many([keys[index] for index in indexes]))
 
         return self._until_done(keys, True, attempt)
 
     def write(self, writes: list[ttypes.Write]) -> list[ttypes.WriteResult]:
-        """Makes writes of distinct keys. They fit into one message."""
+        """Executes these writes, which must have distinct keys and fit into one message."""
         started = now()
 
         def attempt(indexes: list[int], node: Connection) -> list[ttypes.WriteResult | None]:
@@ -71,7 +69,7 @@ class Router:
             batch = [writes[index] for index in indexes]
             for write in batch:
                 write.is_retry = write.id is not None
-                # Fresh from the kernel: a counter would go on alike in all forked processes.
+                # The id comes from the kernel, because forked processes would all repeat a counter.
                 write.id = write.id or ttypes.WriteId(*struct.unpack("qq", os.urandom(16)))
                 write.started, write.deadline = start, start + int(self._timeout * 1000)
             return [result if result.version >= 0 else None for result in node.stub.write_many(batch)]
@@ -80,21 +78,24 @@ class Router:
             results = self._until_done([write.key for write in writes], False, attempt)
         except Refused as e:
             if any(write.is_retry for write in writes):
-                raise Unavailable(f"{e}; an earlier attempt {IN_DOUBT}") from None
+                # The node refused this attempt, but an earlier one got no answer.
+                message = f"{e}; an earlier attempt may have taken effect"
+                raise Unavailable(message, kind=RefusalKind.OUTCOME_UNKNOWN) from None
             raise
-        refused = [(write.key, it.refused) for write, it in zip(writes, results) if it.refused is not None]
-        late = [(key, why) for key, why in refused if NOT_IN_TIME in why or IN_DOUBT in why]
-        if refused:
-            key, why = (late or refused)[0]  # a refusal must not hide a write that may have taken effect
-            raise (Unavailable if late else Refused)(f"{key!r:.60}: {why}")
+        errors = [_error_of(write.key, it) for write, it in zip(writes, results) if it.refused is not None]
+        if errors:
+            # A definite refusal must not hide a write that may have taken effect.
+            raise max(errors, key=lambda error: (error.may_have_taken_effect, isinstance(error, Unavailable)))
         return results
 
     def _until_done(
         self, keys: list[bytes], reads: bool, attempt: Callable[[list[int], Connection], list[T | None]]
     ) -> list[T]:
-        """Makes attempts for the keys at some indexes until each has a result. An attempt may return
-        fewer results than it has keys."""
-        deadline, reason = now() + self._timeout, "no node has finished the call"
+        """Calls `attempt` with the indexes of the keys that have no result yet, until every key has one.
+
+        An attempt may return fewer results than it was given keys.
+        """
+        deadline, reason = now() + self._timeout, "no node completed the call"
         results: dict[int, T] = {}
         patience = min(ATTEMPT_TIMEOUT, max(self._timeout / 2, DETECTION))  # leaves time for another node
         while now() < deadline:
@@ -122,7 +123,7 @@ class Router:
         self, keys: list[bytes], indexes: list[int], reads: bool, deadline: float
     ) -> dict[str, list[int]]:
         if now() >= self._stale_at:
-            self._stale_at = now() + TOPOLOGY_AGE  # other threads go on with what is known
+            self._stale_at = now() + TOPOLOGY_AGE  # meanwhile, other threads use the old topology
             self._topology = self._peers.learn(self._ask_for_topology, deadline)
         groups: dict[str, list[int]] = {}
         for index in indexes:
@@ -142,15 +143,28 @@ class Router:
         return reply.network, members, Topology(known.ring.of(members), known.read_ring.of(before), readers)
 
 
+def _error_of(key: bytes, result: ttypes.WriteResult) -> Error:
+    """Returns the exception for a write that a node did not acknowledge."""
+    kind = refusal_kind(result.refusal_kind, result.refused)
+    message = f"{key!r:.60}: {result.refused}"
+    if kind in (RefusalKind.OUTCOME_UNKNOWN, RefusalKind.UNAVAILABLE):
+        return Unavailable(message, kind=kind)
+    return Refused(message, kind=kind)
+
+
 def _topology_of(node: Connection) -> ttypes.Topology:
     try:
         return node.stub.topology()
     except ttypes.Refused as e:
-        raise CallFailed(f"{node.name} does not serve: {e.reason}") from None
+        raise CallFailed(f"{node.name} is not serving: {e.reason}") from None
 
 
 def at_serving_node(call: Callable[[Connection], T], node: Connection) -> T:
-    """A refusal counts only from a node that serves. One that joins, or stops in a split, has failed."""
+    """Makes a call, and accepts a refusal only from a node that is serving.
+
+    A node that is still joining, or has stopped in a network partition, counts as failed instead, so that
+    the caller tries another node.
+    """
     try:
         return call(node)
     except ttypes.Refused:

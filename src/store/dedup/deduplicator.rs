@@ -14,6 +14,7 @@ use log::debug;
 use super::result_cache::{ResultCache, WriteStatus};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
+use crate::refusal::RefusalKind;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;
@@ -249,7 +250,10 @@ fn rank(reply: &WriteReply) -> u8 {
 /// The reply to another attempt of a write with that outcome.
 fn reply_of(outcome: WriteOutcome) -> WriteReply {
     match outcome.is_undone {
-        true => WriteReply::Refused("an earlier attempt was given up".into()),
+        true => WriteReply::Refused(
+            RefusalKind::Aborted
+                .because("an earlier attempt of this write was refused or rolled back"),
+        ),
         false => WriteReply::Done(outcome),
     }
 }

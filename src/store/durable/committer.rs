@@ -23,8 +23,9 @@ use log::warn;
 use super::engine::{Engine, SyncMode};
 use super::room::{Budget, Need, Room};
 use super::row::Change;
+pub use crate::refusal::IS_FULL;
+use crate::refusal::StoreError;
 use crate::store::placement::Key;
-use crate::store::types::Refusal;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
 
 /// The most bytes that wait. Who appends more waits until they are less.
@@ -41,9 +42,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The most time between two syncs with [`SyncMode::Interval`].
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// In the refusal of a full disk. Other nodes know it by these words.
-pub const IS_FULL: &str = "is full: writes are refused";
 
 /// The version of the newest entry of a key that is in the table or is being written. 0 for none.
 pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
@@ -207,7 +205,7 @@ impl Disk {
     ///
     /// # Errors
     /// The disk is full.
-    pub fn check_room(&self, need: Need) -> Result<(), Refusal> {
+    pub fn check_room(&self, need: Need) -> Result<(), StoreError> {
         let Some(committer) = &self.0 else {
             return Ok(());
         };
@@ -217,7 +215,7 @@ impl Disk {
     }
 
     /// Why values are refused, if the disk is full. Never blocks for long.
-    pub fn full(&self) -> Option<Refusal> {
+    pub fn full(&self) -> Option<StoreError> {
         let committer = self.0.as_ref().filter(|disk| disk.budget.lock().is_full)?;
         Some(committer.refusal())
     }
@@ -372,10 +370,12 @@ impl Committer {
         Ok(room)
     }
 
-    fn refusal(&self) -> Refusal {
+    fn refusal(&self) -> StoreError {
         let (path, lack) = (self.path.display(), self.budget.lock().room.lack());
         let lack = lack.max(self.waiting.load(Relaxed)).div_ceil(1 << 20);
-        format!("the disk of {path} {IS_FULL} until there is room ({lack} MiB more)")
+        StoreError::disk_full(format!(
+            "the disk of {path} {IS_FULL} until there is room ({lack} MiB more)"
+        ))
     }
 }
 

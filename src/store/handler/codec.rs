@@ -1,6 +1,6 @@
 //! The bytes of the three calls of the fast path, and of their replies.
 
-use crate::store::types::Refusal;
+use crate::refusal::StoreError;
 use crate::store::versions::Entry;
 
 /// The names of the methods.
@@ -13,6 +13,7 @@ const CALL: &[u8] = &[0x80, 1, 0, 1];
 const REPLY: &[u8] = &[0x80, 1, 0, 2];
 
 /// Value types, in the heads of fields and lists.
+const I32: u8 = 8;
 const I64: u8 = 10;
 const STRING: u8 = 11;
 const STRUCT: u8 = 12;
@@ -34,7 +35,7 @@ pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
 }
 
 /// The reply to a `write` with that result.
-pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &str>) -> Vec<u8> {
+pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
     let mut reply = Vec::with_capacity(64);
     put_reply_header(WRITE, sequence, &mut reply);
     match result {
@@ -43,7 +44,7 @@ pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &str>) -> Vec<u
             reply.extend_from_slice(&version.to_be_bytes());
             reply.push(STOP);
         }
-        Err(reason) => put_refused(reason, &mut reply),
+        Err(error) => put_refused(error, &mut reply),
     }
     reply
 }
@@ -99,13 +100,13 @@ fn put_result(held: Option<&Entry>, reply: &mut Vec<u8>) {
 /// Appends the whole reply to a `fetch`.
 pub(super) fn put_fetched(
     sequence: [u8; 4],
-    held: &Result<Option<Entry>, Refusal>,
+    held: &Result<Option<Entry>, StoreError>,
     reply: &mut Vec<u8>,
 ) {
     put_reply_header(FETCH, sequence, reply);
     match held {
         Ok(held) => put_fetch_reply(held.as_ref(), reply),
-        Err(reason) => put_refused(reason, reply),
+        Err(error) => put_refused(error, reply),
     }
 }
 
@@ -126,10 +127,14 @@ pub(super) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u
 }
 
 /// Appends the exception `Refused` of either method.
-pub(super) fn put_refused(reason: &str, reply: &mut Vec<u8>) {
+pub(super) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
     reply.extend_from_slice(&[STRUCT, 0, 1]);
     reply.extend_from_slice(&[STRING, 0, 1]);
-    put_bytes(reason.as_bytes(), reply);
+    put_bytes(error.reason().as_bytes(), reply);
+    if let Some(kind) = error.kind().to_wire() {
+        reply.extend_from_slice(&[I32, 0, 2]);
+        reply.extend_from_slice(&kind.0.to_be_bytes());
+    }
     reply.extend_from_slice(&[STOP, STOP]);
 }
 
@@ -176,6 +181,7 @@ mod tests {
 
     use super::*;
     use crate::diststore::{Refused, StoreSyncClient, TStoreSyncClient};
+    use crate::refusal::RefusalKind;
     use crate::store::versions::Value;
     use crate::store::wire::to_read_result;
 
@@ -298,15 +304,24 @@ mod tests {
         let write = |reply: &[u8]| call(|client| client.write(Vec::new(), Vec::new()), reply).1;
         let version = write(&write_reply(FIRST, Ok(7 << 40)));
         assert_eq!(version.unwrap(), 7 << 40);
-        let refusal = reply(FETCH, |reply| put_refused("not now", reply));
+        let refusal = reply(FETCH, |reply| {
+            put_refused(&RefusalKind::Unavailable.because("not now"), reply)
+        });
         let (_, fetched) = call(|client| client.fetch(Vec::new()), &refusal);
-        let written = write(&write_reply(FIRST, Err("not now")));
+        let written = write(&write_reply(
+            FIRST,
+            Err(&RefusalKind::Unavailable.because("not now")),
+        ));
         for error in [fetched.unwrap_err(), written.unwrap_err()] {
             let thrift::Error::User(thrown) = error else {
                 panic!("not an exception of the interface: {error:?}");
             };
             let refused = thrown.downcast_ref::<Refused>();
-            assert_eq!(refused, Some(&Refused::new("not now".to_owned())));
+            let expected = Refused {
+                kind: Some(crate::diststore::RefusalKind::UNAVAILABLE),
+                ..Refused::new("not now".to_owned())
+            };
+            assert_eq!(refused, Some(&expected));
         }
     }
 }

@@ -14,6 +14,7 @@ use super::codec::{
     FETCH_AS_OWNER, put_fetch_as_owner_reply, put_fetched, put_refused, put_reply_header,
     split_fetch, split_fetch_as_owner, split_write, write_reply,
 };
+use crate::refusal::{RefusalKind, StoreError};
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
 use crate::store::lookup::Lookup;
@@ -21,7 +22,7 @@ use crate::store::placement::Key;
 use crate::store::reading::fetch::Fetcher;
 use crate::store::rebalance::ReadRoute;
 use crate::store::request::WriteOutcome;
-use crate::store::types::{Refusal, call_deadline};
+use crate::store::types::call_deadline;
 use crate::store::versions::Value;
 use crate::store::wire::NOT_AN_OWNER;
 use crate::store::writing::writer::Writer;
@@ -85,7 +86,7 @@ impl FastCalls {
         put_reply_header(FETCH_AS_OWNER, sequence, reply);
         match held {
             Some(held) => put_fetch_as_owner_reply(&held, reply),
-            None => put_refused(NOT_AN_OWNER, reply),
+            None => put_refused(&RefusalKind::Unavailable.because(NOT_AN_OWNER), reply),
         }
         Some(call.len() - rest.len())
     }
@@ -103,9 +104,8 @@ impl FastCalls {
         self.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
         debug!("received {}", Key::new(key));
-        let on_done = move |result: Result<WriteOutcome, Refusal>| {
+        let on_done = move |result: Result<WriteOutcome, StoreError>| {
             let result = result.as_ref().map(|outcome| outcome.version);
-            let result = result.map_err(String::as_str);
             responder.reply(&write_reply(sequence, result), result.is_err());
         };
         self.writer.start_write((request, Box::new(on_done)));

@@ -11,7 +11,7 @@ use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::request::{WriteReply, WriteRequest};
 use crate::store::types::call_deadline;
-use crate::store::wire::{NOT_AN_OWNER, members, refused, to_read_result, to_requests};
+use crate::store::wire::{NOT_AN_OWNER, invalid, members, refused, to_read_result, to_requests};
 use crate::sys::Instant;
 
 /// How long a primary lets somebody wait for the end of a write.
@@ -24,19 +24,23 @@ const LEGACY_GET_TIMEOUT: Duration = Duration::from_millis(1_500);
 impl StoreHandler {
     /// Writes that have arrived, with their deadlines.
     fn requests(&self, writes: Vec<wire::Write>) -> thrift::Result<Vec<WriteRequest>> {
-        to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(refused)
+        to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(invalid)
     }
 }
 
 impl StoreSyncHandler for StoreHandler {
     fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>> {
-        let held = match self.view.node.has_legacy() {
-            true => self
-                .fetcher
-                .fetch_until(&key, Instant::now() + LEGACY_GET_TIMEOUT),
-            false => self.fetch(&key),
+        let deadline = if self.view.node.has_legacy() {
+            Instant::now() + LEGACY_GET_TIMEOUT
+        } else {
+            call_deadline()
         };
-        let value = held?.and_then(|entry| entry.value);
+        // The `get` of 2009 declares no exception, so a refusal is sent as an application exception.
+        let held = self
+            .fetcher
+            .fetch_until(&key, deadline)
+            .map_err(String::from)?;
+        let value = held.and_then(|entry| entry.value);
         Ok(value.map_or_else(Vec::new, |value| value.to_vec()))
     }
 
@@ -48,16 +52,18 @@ impl StoreSyncHandler for StoreHandler {
 
     fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
         debug!("received {}", Key::new(&key));
-        let outcome = self.write(&key, Some(value)).map_err(refused)?;
+        let outcome = self.try_write(&key, Some(&value), None)?;
         Ok(outcome.version)
     }
 
     fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
-        Ok(to_read_result(self.fetch(&key).map_err(refused)?))
+        Ok(to_read_result(
+            self.fetcher.fetch_until(&key, call_deadline())?,
+        ))
     }
 
     fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
-        let outcome = self.write(&key, None).map_err(refused)?;
+        let outcome = self.try_write(&key, None, None)?;
         Ok(outcome.existed)
     }
 
@@ -67,13 +73,13 @@ impl StoreSyncHandler for StoreHandler {
         value: Vec<u8>,
         version: i64,
     ) -> thrift::Result<wire::WriteResult> {
-        let outcome = self.write_if(&key, Some(value), version);
-        Ok(WriteReply::Done(outcome.map_err(refused)?).into())
+        let outcome = self.try_write(&key, Some(&value), Some(version))?;
+        Ok(WriteReply::Done(outcome).into())
     }
 
     fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<wire::WriteResult> {
-        let outcome = self.write_if(&key, None, version);
-        Ok(WriteReply::Done(outcome.map_err(refused)?).into())
+        let outcome = self.try_write(&key, None, Some(version))?;
+        Ok(WriteReply::Done(outcome).into())
     }
 
     fn handle_write_many(
@@ -81,7 +87,7 @@ impl StoreSyncHandler for StoreHandler {
         writes: Vec<wire::Write>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
         let requests = self.requests(writes)?;
-        let results = self.writer.write_requests(requests).map_err(refused)?;
+        let results = self.writer.write_requests(requests)?;
         let reply = |result| match result {
             Ok(outcome) => WriteReply::Done(outcome),
             Err(why) => WriteReply::Refused(why),
@@ -91,7 +97,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
-        let held = self.fetch_many(&keys).map_err(refused)?;
+        let held = self.fetcher.fetch_many(&keys)?;
         Ok(held.into_iter().map(to_read_result).collect())
     }
 
@@ -101,12 +107,11 @@ impl StoreSyncHandler for StoreHandler {
         cursor: Vec<u8>,
         limit: i32,
     ) -> thrift::Result<wire::KeyPage> {
-        let page = self.list_keys(&prefix, &cursor, limit);
-        page.map_err(refused)
+        Ok(self.lister.list_keys(&prefix, &cursor, limit)?)
     }
 
     fn handle_topology(&self) -> thrift::Result<wire::Topology> {
-        self.guard.admit_call().map_err(refused)?;
+        self.guard.admit_call()?;
         let routing = self.view.routing();
         if !routing.is_serving() {
             return Err(refused("this node has not joined its network yet"));
@@ -131,7 +136,7 @@ impl StoreSyncHandler for StoreHandler {
         range: wire::KeyRange,
         with_values: bool,
     ) -> thrift::Result<wire::ScannedKeys> {
-        let cursor = cursor.try_into().map_err(refused)?;
+        let cursor = cursor.try_into().map_err(invalid)?;
         self.scanner
             .scan(placement_id as u64, &cursor, &range, with_values)
     }
@@ -203,7 +208,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
-        let member = NodeId::try_from(member).map_err(refused)?;
+        let member = NodeId::try_from(member).map_err(invalid)?;
         Ok(self.confirmations.confirm(&member, placement_id as u64))
     }
 
@@ -220,7 +225,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_pull(&self, pull: wire::Pull) -> thrift::Result<wire::Page> {
-        let pull = Pull::try_from(pull).map_err(refused)?;
+        let pull = Pull::try_from(pull).map_err(invalid)?;
         let page = self.source.page_for(&pull);
         page.ok_or_else(|| refused("this node is not ready to send"))
     }
@@ -230,8 +235,9 @@ impl StoreSyncHandler for StoreHandler {
         pull: wire::Pull,
         place: i64,
     ) -> thrift::Result<wire::RecentWrites> {
-        let pull = Pull::try_from(pull).map_err(refused)?;
-        let place = u64::try_from(place).map_err(|_| refused("a place before the first one"))?;
+        let pull = Pull::try_from(pull).map_err(invalid)?;
+        let place =
+            u64::try_from(place).map_err(|_| invalid("the place must not be negative".into()))?;
         let writes = self.dedup.writes_for(&pull, place);
         writes.ok_or_else(|| refused("this node is not ready to send"))
     }

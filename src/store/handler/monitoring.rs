@@ -45,7 +45,7 @@ impl Source for VisibleStore {
     }
 
     fn alarm(&self) -> Option<String> {
-        self.store.storage.disk().full()
+        self.store.storage.disk().full().map(String::from)
     }
 
     fn status(&self) -> Result<Value, Error> {
@@ -121,7 +121,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         cut_links: Some(store.view.node.cut_links().iter().map(Into::into).collect()),
         is_stopped: Some(!store.view.has_quorum()),
         stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
-        full_disk: store.storage.disk().full(),
+        full_disk: store.storage.disk().full().map(String::from),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(
             routing

@@ -14,6 +14,7 @@ use log::debug;
 use self::forwarder::{ReadForwarder, ReadReply, ReadRequest};
 use crate::batches::fitting;
 use crate::diststore::TStoreSyncClient;
+use crate::refusal::{RefusalKind, StoreError};
 use crate::retry::until_done;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
@@ -22,7 +23,6 @@ use crate::store::legacy::LegacyNodes;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
-use crate::store::types::Refusal;
 use crate::store::versions::Entry;
 use crate::sys::Instant;
 
@@ -83,10 +83,12 @@ impl Lookup {
         keys: &[Key<'_>],
         deadline: Instant,
         asks_legacy: bool,
-    ) -> Result<Vec<Option<Entry>>, Refusal> {
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         let results = self.read_available(keys, deadline, asks_legacy);
         let results = results.into_iter().collect::<Option<Vec<_>>>();
-        results.ok_or_else(|| "no owner of the key could be asked in time".into())
+        results.ok_or_else(|| {
+            RefusalKind::Unavailable.because("no replica of the key answered in time")
+        })
     }
 
     /// [`read_latest`](Lookup::read_latest) of the keys whose owners can be asked until the deadline. No

@@ -14,12 +14,12 @@ use log::warn;
 use super::confirmations::Confirmations;
 use crate::location::Location;
 use crate::plural::counted;
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
-use crate::store::types::Refusal;
 use crate::sys::{Instant, Mutex};
 
 /// How long it takes at most to find out that the process of a member that is down has ended, if a member on
@@ -67,16 +67,18 @@ impl PartitionGuard {
     ///
     /// # Errors
     /// Too few members have confirmed it for a second, or are there to restore the network.
-    pub fn admit_call(&self) -> Result<(), Refusal> {
+    pub fn admit_call(&self) -> Result<(), StoreError> {
         self.throttle.record_call();
         let is_agreed = self.view.routing().is_agreed();
         if is_agreed && let awaited @ [_, ..] = &self.view.agreement.awaited()[..] {
-            return Err(format!("{STOPPED}; {}", waits_for(awaited)));
+            return Err(
+                RefusalKind::Unavailable.because(format!("{STOPPED}; {}", waits_for(awaited)))
+            );
         }
         self.check_restore()?;
         match !is_agreed && self.confirmations.are_lost() {
             false => Ok(()),
-            true => Err(STOPPED.into()),
+            true => Err(RefusalKind::Unavailable.because(STOPPED)),
         }
     }
 
@@ -84,24 +86,24 @@ impl PartitionGuard {
     ///
     /// # Errors
     /// Enough members are out of reach to hold all copies of it.
-    pub fn check_missing(&self) -> Result<(), Refusal> {
+    pub fn check_missing(&self) -> Result<(), StoreError> {
         let out_of_reach = self.view.node.out_of_reach_count();
         // There were no more copies than members.
         let copies = self.members_before_split.load(Relaxed).max(1);
         let routing = self.view.routing();
         // Where members are agreed upon, nobody answers for such a key.
         match routing.replicas().filter(|_| !routing.is_agreed()) {
-            Some(replicas) if out_of_reach >= replicas.min(copies) => Err(format!(
+            Some(replicas) if out_of_reach >= replicas.min(copies) => Err(RefusalKind::Unavailable.because(format!(
                 "keys may be on the other side of a split, at {} out of reach (see storestatus)",
                 counted(out_of_reach, "member")
-            )),
+            ))),
             _ => Ok(()),
         }
     }
 
     /// [`check_missing`](PartitionGuard::check_missing) for a caller that can wait. While a member has just gone
     /// out of reach its process may have ended, and is no reason to refuse then.
-    pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), Refusal> {
+    pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), StoreError> {
         let is_new = |(_, time): &(Location, Duration)| *time < PROOF_TIME;
         while self.check_missing().is_err()
             && self.view.node.out_of_reach().iter().any(is_new)
@@ -146,14 +148,14 @@ impl PartitionGuard {
     ///
     /// # Errors
     /// Too many members are missing.
-    fn check_restore(&self) -> Result<(), Refusal> {
+    fn check_restore(&self) -> Result<(), StoreError> {
         loop {
             let missing = self.view.routing().missing().to_vec();
             if missing.is_empty() {
                 return Ok(());
             }
             if !self.view.pause_until(self.end_of_search()) {
-                return Err(waiting_for(&missing));
+                return Err(RefusalKind::Unavailable.because(waiting_for(&missing)));
             }
         }
     }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use log::debug;
 
+use crate::refusal::StoreError;
 use crate::store::cluster::view::View;
 use crate::store::lookup::{Lookup, cut_to_reply};
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
-use crate::store::types::{Refusal, call_deadline};
+use crate::store::types::call_deadline;
 use crate::store::versions::Entry;
 use crate::store::writing::expiry::Expiry;
 use crate::sys::{Instant, thread};
@@ -46,7 +47,7 @@ impl Fetcher {
     ///
     /// # Errors
     /// No owner could be asked until then.
-    pub fn fetch_until(&self, key: &[u8], deadline: Instant) -> Result<Option<Entry>, Refusal> {
+    pub fn fetch_until(&self, key: &[u8], deadline: Instant) -> Result<Option<Entry>, StoreError> {
         let held = self.read_for_client(&[Key::new(key)], deadline)?;
         let held = held.into_iter().next().flatten();
         log_found(key, held.as_ref());
@@ -78,7 +79,7 @@ impl Fetcher {
         self: &Arc<Self>,
         key: &[u8],
         owner: (u64, NodeId),
-        on_done: impl FnOnce(Result<Option<Entry>, Refusal>) + Send + 'static,
+        on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
     ) {
         let (fetcher, asked, deadline) = (self.clone(), key.to_vec(), call_deadline());
         self.lookup.start_read(key, owner, move |answer| {
@@ -105,7 +106,7 @@ impl Fetcher {
     ///
     /// # Errors
     /// No owner of one of them could be asked in time.
-    pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, Refusal> {
+    pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
         let mut held = self.read_for_client(&keys, call_deadline())?;
         cut_to_reply(&mut held);
@@ -117,7 +118,7 @@ impl Fetcher {
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
-    ) -> Result<Vec<Option<Entry>>, Refusal> {
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         self.guard.admit_call()?;
         let mut held = self.lookup.read_latest(keys, deadline, true)?;
         // What the clock of its primary lets live stays, and is not asked for twice.

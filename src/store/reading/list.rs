@@ -23,11 +23,12 @@ use crate::batches::fitting;
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::error::Error;
 use crate::location::Location;
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::Placement;
-use crate::store::types::{Client, Refusal, call_deadline};
+use crate::store::types::{Client, call_deadline};
 use crate::sys::{Instant, Mutex};
 
 /// The most keys in a page of a node: the longest list in a message.
@@ -127,18 +128,27 @@ impl Lister {
     ///
     /// # Errors
     /// The limit is not positive; another listing takes long; a member does not answer in time.
-    pub fn list_keys(&self, prefix: &[u8], cursor: &[u8], limit: i32) -> Result<KeyPage, Refusal> {
+    pub fn list_keys(
+        &self,
+        prefix: &[u8],
+        cursor: &[u8],
+        limit: i32,
+    ) -> Result<KeyPage, StoreError> {
         self.guard.admit_call()?;
         let max_keys = usize::try_from(limit).unwrap_or(0).min(MAX_PAGE_KEYS);
         if max_keys == 0 {
-            return Err(format!("a page of {limit} keys; at least 1 must fit it"));
+            return Err(RefusalKind::Invalid
+                .because(format!("the page limit is {limit}; it must be at least 1")));
         }
         let deadline = call_deadline();
         let time = deadline.saturating_duration_since(Instant::now());
         let permit = self.listing.try_lock_for(time);
-        let _permit = permit.ok_or("this node lists keys for others: ask again")?;
+        let _permit = permit.ok_or(
+            RefusalKind::Unavailable.because("this node is busy with another listing; try again"),
+        )?;
         let limits = (max_keys, MAX_PAGE_BYTES);
-        list(self, (prefix, cursor), limits, || deadline).map_err(|e| e.to_string())
+        list(self, (prefix, cursor), limits, || deadline)
+            .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
     }
 }
 

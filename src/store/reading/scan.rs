@@ -61,7 +61,7 @@ impl Scanner {
         with_values: bool,
     ) -> thrift::Result<ScannedKeys> {
         let routing = self.settled_in(placement_id)?;
-        self.expiry.expire_part(cursor).map_err(refused)?;
+        self.expiry.expire_part(cursor)?;
         let (current, me) = (routing.current(), routing.me());
         let prefix = range.prefix.as_deref().unwrap_or_default();
         let first = range.first.as_deref().unwrap_or_default();
@@ -115,7 +115,9 @@ impl Scanner {
         if !is_settled || !is_same || !self.view.is_current(&routing) {
             return Err(refused("this node is not settled in that placement"));
         }
-        self.guard.check_missing()?;
+        // Scanning clients retry after `Refused`. That would not help here, so this is sent as an
+        // application exception, at which they give up.
+        self.guard.check_missing().map_err(String::from)?;
         Ok(routing)
     }
 }

@@ -127,10 +127,12 @@ impl Coordinator {
                     }
                     writes.on_newer(&owner, newer, self.view.node.time());
                 }
-                Some(ReplicaResult::Rejected(why)) => {
-                    debug!("{} rejects a copy: {why}", owner.location);
-                    self.full_disks.on_rejection(&owner, &why);
-                    all_reached &= writes.give_up(why, &routing);
+                Some(ReplicaResult::Rejected(error)) => {
+                    debug!("{} rejects a copy: {error}", owner.location);
+                    if error.is_disk_full() {
+                        self.full_disks.add(&owner, &error);
+                    }
+                    all_reached &= writes.give_up(error, &routing);
                 }
                 Some(ReplicaResult::Kept(_) | ReplicaResult::Fenced) => _ = behind.insert(owner),
             }

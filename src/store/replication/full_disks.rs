@@ -8,30 +8,29 @@ use std::collections::BTreeMap;
 use arc_swap::ArcSwap;
 
 use crate::diststore::TStoreSyncClient;
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::peers::Peers;
-use crate::store::durable::committer::IS_FULL;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Routing;
-use crate::store::types::Refusal;
 
 /// Members with full disks, and what each has said. Requests read them without a lock.
 #[derive(Default)]
-pub(crate) struct FullDisks(ArcSwap<BTreeMap<NodeId, Refusal>>);
+pub(crate) struct FullDisks(ArcSwap<BTreeMap<NodeId, String>>);
 
 impl FullDisks {
-    /// That owner has rejected a copy.
-    pub fn on_rejection(&self, owner: &NodeId, why: &str) {
-        if why.contains(IS_FULL) && !self.0.load().contains_key(owner) {
-            self.set(owner, Some(why));
+    /// Records that a replica has rejected a write because its disk is full.
+    pub fn add(&self, owner: &NodeId, error: &StoreError) {
+        if !self.0.load().contains_key(owner) {
+            self.set(owner, Some(error.reason()));
         }
     }
 
     /// Do all other owners of the key have room for a value, as far as is known?
-    pub fn check(&self, key: Key<'_>, routing: &Routing) -> Result<(), Refusal> {
+    pub fn check(&self, key: Key<'_>, routing: &Routing) -> Result<(), StoreError> {
         let full = self.0.load();
         let owner = full.iter().find(|(node, _)| routing.is_owner(node, key));
         owner.map_or(Ok(()), |(node, why)| {
-            Err(format!("{}: {why}", node.location))
+            Err(RefusalKind::OutOfSpace.because(format!("{}: {why}", node.location)))
         })
     }
 

@@ -12,11 +12,11 @@
 
 use std::sync::Arc;
 
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::request::{PendingWrite, WriteId, WriteOutcome};
 use crate::store::storage::pending_writes::PendingEntry;
-use crate::store::types::Refusal;
 use crate::store::versions::{Entry, undo_of};
 
 /// Why a conditional write is given up.
@@ -48,7 +48,7 @@ enum Stage {
     /// The writes are brought to the owners.
     Writing,
     /// They were given up, and what the key had before is restored.
-    Undoing(Refusal),
+    Undoing(StoreError),
     /// What another process wrote is brought to the owners.
     Replaying,
 }
@@ -197,7 +197,7 @@ impl KeyWrites {
             return;
         }
         if self.stage == Stage::Writing && self.is_conditional {
-            self.restore(OVERTAKEN.into());
+            self.restore(RefusalKind::Aborted.because(OVERTAKEN));
         }
         if self.stage != Stage::Writing {
             self.ticket.add_ack(owner.clone());
@@ -224,7 +224,7 @@ impl KeyWrites {
         let is_overtaken = version > self.version();
         self.has_overtaken |= self.is_replay() && is_overtaken;
         if self.is_conditional && self.stage == Stage::Writing && is_overtaken {
-            self.restore(OVERTAKEN.into());
+            self.restore(RefusalKind::Aborted.because(OVERTAKEN));
         }
     }
 
@@ -234,7 +234,7 @@ impl KeyWrites {
     ///
     /// A write may be undone only if no other process has coordinated a write of the key since
     /// it began. What the key had before would come back over that one.
-    pub fn give_up(&mut self, reason: Refusal, routing: &Routing) -> bool {
+    pub fn give_up(&mut self, reason: StoreError, routing: &Routing) -> bool {
         if self.stage != Stage::Writing {
             return false;
         }
@@ -250,7 +250,7 @@ impl KeyWrites {
     }
 
     /// From now on what the key had before is restored.
-    fn restore(&mut self, reason: Refusal) {
+    fn restore(&mut self, reason: StoreError) {
         debug_assert_eq!(
             self.stage,
             Stage::Writing,
@@ -274,7 +274,7 @@ impl KeyWrites {
     }
 
     /// Why the writes were given up, if they were.
-    pub fn refusal(&self) -> Option<&Refusal> {
+    pub fn refusal(&self) -> Option<&StoreError> {
         match &self.stage {
             Stage::Undoing(reason) => Some(reason),
             Stage::Writing | Stage::Replaying => None,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::skipped::Skipped;
@@ -108,8 +109,8 @@ impl ReplicaReceiver {
         changes: &mut Vec<Change>,
         skipped: &mut Vec<Skipped>,
     ) -> Result<(), Box<Rejection>> {
-        let rejected = |why| Box::new(Rejection::new(0, why, None, None));
-        let (key, write) = from_copy(copy).map_err(rejected)?;
+        let (key, write) =
+            from_copy(copy).map_err(|why| rejected(RefusalKind::Invalid.because(why)))?;
         let (key, version) = (Key::new(&key), write.entry.version);
         if let Some(id) = write.id.filter(|_| write.outcome.is_undone) {
             // Also if a later write has taken the key.
@@ -184,4 +185,13 @@ impl ReplicaReceiver {
         let why = "there is a newer version".to_owned();
         Box::new(Rejection::new(0, why, newer, finished))
     }
+}
+
+/// Returns the rejection of a write that this replica refuses to keep. The caller fills in the index.
+fn rejected(error: StoreError) -> Box<Rejection> {
+    Box::new(Rejection {
+        kind: error.kind().to_wire(),
+        is_disk_full: Some(error.is_disk_full()),
+        ..Rejection::new(0, String::from(error), None, None)
+    })
 }

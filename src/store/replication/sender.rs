@@ -8,11 +8,12 @@ use super::key_writes::KeyWrites;
 use crate::batches::batches;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::location::Location;
+use crate::refusal::{RefusalKind, StoreError};
 use crate::rpc::fanout::call_all;
 use crate::store::cluster::peers::Peers;
 use crate::store::placement::NodeId;
 use crate::store::request::PendingWrite;
-use crate::store::types::{Refusal, SplitStoreClient};
+use crate::store::types::SplitStoreClient;
 use crate::store::versions::Entry;
 use crate::store::wire::{from_read_result, to_copy};
 
@@ -36,7 +37,7 @@ pub(super) enum ReplicaResult {
     /// It keeps no copies of this process, because it does not know it, or takes it for gone.
     Fenced,
     /// It does not keep the copy.
-    Rejected(Refusal),
+    Rejected(StoreError),
     /// The call has failed.
     Unknown,
 }
@@ -119,7 +120,19 @@ fn results_of(reply: wire::ReplicateResult, count: usize) -> Vec<ReplicaResult> 
             let finished = rejection.finished.map(from_read_result);
             *result = match rejection.newer {
                 Some(newer) => ReplicaResult::Newer(newer, finished.flatten()),
-                None => ReplicaResult::Rejected(rejection.reason.unwrap_or_default()),
+                None => {
+                    let reason = rejection.reason.unwrap_or_default();
+                    let error = StoreError::from_wire(rejection.kind, reason);
+                    // Older nodes do not send the flag, but their reasons count as out of space only for a full disk.
+                    let is_disk_full = rejection
+                        .is_disk_full
+                        .unwrap_or(error.kind() == RefusalKind::OutOfSpace);
+                    if is_disk_full {
+                        ReplicaResult::Rejected(StoreError::disk_full(error.into()))
+                    } else {
+                        ReplicaResult::Rejected(error)
+                    }
+                }
             };
         }
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::coordinator::Coordinator;
 use super::execution::Execution;
 use super::replay::start_replays;
+use crate::refusal::{NOT_IN_TIME, RefusalKind};
 use crate::store::cluster::view::View;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
-use crate::store::types::NOT_IN_TIME;
 use crate::sys::Instant;
 
 /// The pause when nothing is unfinished, unless something comes before.
@@ -37,8 +37,10 @@ pub(crate) fn finish_stalled_writes(view: &View, storage: &Storage, coordinator:
 fn give_up_the_late(open: &mut [Execution], routing: &Routing, now: Instant) {
     for execution in open {
         if execution.deadline.is_some_and(|deadline| deadline <= now) {
-            let why = format!("the owners of the key {NOT_IN_TIME}; the write was undone");
-            execution.writes.give_up(why, routing);
+            let why = format!("the replicas of the key {NOT_IN_TIME}; the write was rolled back");
+            execution
+                .writes
+                .give_up(RefusalKind::Unavailable.because(why), routing);
         }
     }
 }

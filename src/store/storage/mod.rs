@@ -13,6 +13,7 @@ use arc_swap::ArcSwapOption;
 use self::key_locks::KeyLocks;
 use self::pending_writes::PendingWrites;
 use crate::error::Error;
+use crate::refusal::StoreError;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
 use crate::store::durable::room::Need;
@@ -20,7 +21,6 @@ use crate::store::durable::row::Change;
 use crate::store::limits::StoreLimits;
 use crate::store::placement::Key;
 use crate::store::table::{Page, Table};
-use crate::store::types::Refusal;
 use crate::store::versions::Entry;
 
 /// Shared by threads. Each field has its own locks.
@@ -95,7 +95,7 @@ impl Storage {
     ///
     /// # Errors
     /// Why it does not.
-    pub fn check_copy(&self, key: Key<'_>, entry: &Entry) -> Result<(), Refusal> {
+    pub fn check_copy(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
         let mut used = match entry.is_tombstone() {
             true => 0,
             false => self.table.bytes(),
@@ -112,7 +112,7 @@ impl Storage {
         &self,
         used: &mut usize,
         entries: impl IntoIterator<Item = (Key<'a>, &'a Entry)>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), StoreError> {
         for (key, entry) in entries {
             self.disk().check_room(match entry.is_tombstone() {
                 true => Need::Deletion,
@@ -122,8 +122,9 @@ impl Storage {
                 usize::MAX => 0,
                 _ => self.table.growth(key, entry),
             };
-            let (key, value) = (key.bytes.len(), entry.value_len());
-            self.limits.check(key, value, growth, *used)?;
+            self.limits
+                .check_sizes(key.bytes.len(), entry.value_len())?;
+            self.limits.check_memory(growth, *used)?;
             *used += growth;
         }
         Ok(())

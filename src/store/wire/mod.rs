@@ -9,6 +9,7 @@ mod writes;
 use crate::diststore::{self as wire};
 use crate::location::Location;
 use crate::locator;
+use crate::refusal::RefusalKind;
 use crate::store::limits::StoreLimits;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::{Cursor, Page, STRIPES, stripe_of};
@@ -26,9 +27,14 @@ pub(super) const NOT_AN_OWNER: &str = "this node does not answer for that placem
 /// Why a message could not be decoded.
 pub type DecodeError = String;
 
-/// The exception of the interface for a refusal.
+/// Returns the `Refused` exception for a call that this node cannot serve at the moment.
 pub fn refused(reason: impl Into<String>) -> thrift::Error {
-    wire::Refused::new(reason.into()).into()
+    RefusalKind::Unavailable.because(reason.into()).into()
+}
+
+/// Returns the `Refused` exception for a call whose arguments cannot be decoded.
+pub(super) fn invalid(reason: DecodeError) -> thrift::Error {
+    RefusalKind::Invalid.because(reason).into()
 }
 
 impl From<&NodeId> for wire::NodeId {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{DecodeError, from_key_value};
 use crate::diststore as wire;
+use crate::refusal::StoreError;
 use crate::store::request::{
     Condition, PendingWrite, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
@@ -109,7 +110,10 @@ impl From<WriteReply> for wire::WriteResult {
             }
             WriteReply::NotPrimary => code(NOT_PRIMARY),
             WriteReply::Unfinished => code(UNFINISHED),
-            WriteReply::Refused(reason) => wire::WriteResult::new(0, false, reason, false),
+            WriteReply::Refused(error) => wire::WriteResult {
+                refusal_kind: error.kind().to_wire(),
+                ..wire::WriteResult::new(0, false, String::from(error), false)
+            },
         }
     }
 }
@@ -117,7 +121,9 @@ impl From<WriteReply> for wire::WriteResult {
 impl From<wire::WriteResult> for WriteReply {
     fn from(result: wire::WriteResult) -> WriteReply {
         match (result.refused, result.version.unwrap_or(0)) {
-            (Some(reason), _) => WriteReply::Refused(reason),
+            (Some(reason), _) => {
+                WriteReply::Refused(StoreError::from_wire(result.refusal_kind, reason))
+            }
             (None, NOT_PRIMARY) => WriteReply::NotPrimary,
             (None, UNFINISHED) => WriteReply::Unfinished,
             (None, version) => WriteReply::Done(WriteOutcome {

@@ -12,13 +12,14 @@
 use std::sync::Arc;
 
 use super::writer::Writer;
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::placement::Key;
 use crate::store::rebalance::ReadRoute;
 use crate::store::request::{Condition, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::table::{Cursor, PAGE, Row, STRIPES};
-use crate::store::types::{Refusal, call_deadline};
+use crate::store::types::call_deadline;
 use crate::sys::Instant;
 
 /// Deletes values whose time has come. Shared by threads.
@@ -42,7 +43,7 @@ impl Expiry {
     ///
     /// # Errors
     /// As for [`expire`](Expiry::expire).
-    pub fn expire_part(&self, cursor: &Cursor) -> Result<Option<Cursor>, Refusal> {
+    pub fn expire_part(&self, cursor: &Cursor) -> Result<Option<Cursor>, StoreError> {
         if !self.storage.table.has_expiring() {
             return Ok(None);
         }
@@ -63,7 +64,7 @@ impl Expiry {
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
         deadline: Instant,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), StoreError> {
         let mut keys: Vec<&[u8]> = keys.collect();
         while !keys.is_empty() {
             let request = |key: &&[u8]| WriteRequest {
@@ -79,7 +80,8 @@ impl Expiry {
             // Others may have written one at the same time.
             keys.retain(|_| deleted.next().is_none_or(|result| result.is_err()));
             if !keys.is_empty() && !self.view.pause_until(deadline) {
-                return Err("an expired value could not be deleted in time".into());
+                return Err(RefusalKind::Unavailable
+                    .because("an expired value could not be deleted in time"));
             }
         }
         Ok(())

@@ -8,13 +8,14 @@ use log::{debug, warn};
 
 use super::primary::Primary;
 use super::writer::Writer;
+use crate::refusal::StoreError;
 use crate::store::cluster::view::View;
 use crate::store::legacy::{LegacyNodes, WaitingPut};
 use crate::store::lookup::Lookup;
 use crate::store::placement::Key;
 use crate::store::request::{Condition, WriteRequest};
 use crate::store::storage::Storage;
-use crate::store::types::{Refusal, call_deadline};
+use crate::store::types::call_deadline;
 use crate::store::versions::{Entry, Value, written_at};
 
 /// The most waiting puts that are executed at a time.
@@ -74,7 +75,7 @@ impl OnewayPuts {
             return;
         }
         let lost = format!("the put of {} was lost", Key::new(&key));
-        if let Err(why) = self.storage.limits.check(key.len(), put.value.len(), 0, 0) {
+        if let Err(why) = self.storage.limits.check_sizes(key.len(), put.value.len()) {
             warn!("{lost}: {why}");
         } else if !self.legacy.waiting_puts.lock().add(key, put) {
             warn!("{lost}: too many puts wait until this node serves");
@@ -110,7 +111,12 @@ impl OnewayPuts {
     }
 
     /// Writes what was put, unless that is known, or older than what our nodes have.
-    fn execute_put(&self, key: &[u8], put: &WaitingPut, has_waited: bool) -> Result<(), Refusal> {
+    fn execute_put(
+        &self,
+        key: &[u8],
+        put: &WaitingPut,
+        has_waited: bool,
+    ) -> Result<(), StoreError> {
         if let Some(seen) = put.seen {
             // Not put to the owner again, which may have a newer value by now.
             let copy = (key.to_vec(), Some(Value::of(key, &put.value)));

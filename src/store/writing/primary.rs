@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;
@@ -20,7 +21,6 @@ use crate::store::replication::key_writes::KeyWrites;
 use crate::store::request::{Condition, PendingWrite, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::storage::key_locks::KeyGuard;
-use crate::store::types::Refusal;
 use crate::store::versions::Entry;
 use crate::sys::Instant;
 
@@ -277,7 +277,7 @@ impl Primary {
         }
         if let Err(why) = self.check_room(&writes, &mut batch.used) {
             for index in locked.indexes {
-                batch.replies[index] = self.refuse(locked.key, &requests[index], &why);
+                batch.replies[index] = self.refuse(locked.key, &requests[index], why.clone());
             }
             self.view.return_ticket(writes.finish());
             return None;
@@ -334,7 +334,7 @@ impl Primary {
     }
 
     /// Have all owners room for these writes, as far as is known here? Adds them to the bytes `used`.
-    fn check_room(&self, writes: &KeyWrites, used: &mut usize) -> Result<(), Refusal> {
+    fn check_room(&self, writes: &KeyWrites, used: &mut usize) -> Result<(), StoreError> {
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
             let routing = self.view.routing();
             self.coordinator.full_disks.check(writes.key(), &routing)?;
@@ -343,12 +343,12 @@ impl Primary {
     }
 
     /// Refuses a write for good: an earlier attempt that arrives here late is known then.
-    fn refuse(&self, key: Key<'_>, request: &WriteRequest, why: &str) -> WriteReply {
+    fn refuse(&self, key: Key<'_>, request: &WriteRequest, error: StoreError) -> WriteReply {
         let undone = WriteOutcome::UNDONE;
         self.dedup
             .recent
             .record(request.id, key.point, undone, self.view.clock_ms());
-        WriteReply::Refused(why.into())
+        WriteReply::Refused(error)
     }
 
     /// Leaves only the requests for a key that are to be executed now. Those whose condition is
@@ -367,7 +367,8 @@ impl Primary {
                 .refusal_if_mixed()
                 .filter(|_| self.view.node.has_legacy())
             {
-                batch.replies[index] = self.refuse(locked.key, request, why);
+                let error = RefusalKind::Unsupported.because(why);
+                batch.replies[index] = self.refuse(locked.key, request, error);
                 continue;
             }
             let Some(condition) = request.condition else {

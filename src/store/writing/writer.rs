@@ -13,18 +13,19 @@ use super::forwarder::WriteForwarder;
 use super::primary::Primary;
 use crate::error::Error;
 use crate::location::Location;
+use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::limits::{MAX_VALUE, StoreLimits};
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
 use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
-use crate::store::types::{CALL_TIMEOUT, Mutation, NOT_IN_TIME, Refusal};
+use crate::store::types::{CALL_TIMEOUT, Mutation};
 use crate::store::versions::Value;
 use crate::sys::{Instant, Mutex, mpsc, thread};
 
 /// What a caller gets for a write.
-pub(crate) type Written = Result<WriteOutcome, Refusal>;
+pub(crate) type Written = Result<WriteOutcome, StoreError>;
 
 /// A write without a result, and what gets the result. That is called on any thread, and must not block.
 type OpenWrite = (WriteRequest, Box<dyn FnOnce(Written) + Send>);
@@ -88,7 +89,7 @@ impl Writer {
     ) -> Written {
         // Before anything is copied.
         let length = value.map_or(0, <[u8]>::len);
-        self.limits.check(key.len(), length, 0, 0)?;
+        self.limits.check_sizes(key.len(), length)?;
         let value = value.map(|value| Value::of(key, value));
         let mut request = self.request((key.to_vec(), value));
         request.condition = if_version.map(Condition::Version);
@@ -103,7 +104,7 @@ impl Writer {
     pub fn write_requests(
         self: &Arc<Self>,
         requests: Vec<WriteRequest>,
-    ) -> Result<Vec<Written>, Refusal> {
+    ) -> Result<Vec<Written>, StoreError> {
         self.check_writes(&requests)?;
         let (mut results, last) = (vec![None; requests.len()], last_of_several(&requests));
         let all = requests.into_iter().enumerate();
@@ -138,18 +139,18 @@ impl Writer {
     pub fn check_writes<'a>(
         &self,
         requests: impl IntoIterator<Item = &'a WriteRequest>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), StoreError> {
         self.guard.admit_call()?;
         let mut total = 0;
         for request in requests {
             let value = request.value.as_ref().map_or(0, |value| value.len());
-            self.limits.check(request.key.len(), value, 0, 0)?;
+            self.limits.check_sizes(request.key.len(), value)?;
             total += value;
         }
         if total > MAX_VALUE {
-            return Err(format!(
-                "values of {total} bytes in one call; at most {MAX_VALUE} are accepted"
-            ));
+            return Err(RefusalKind::OverLimit.because(format!(
+                "the values of this call have {total} bytes; at most {MAX_VALUE} are accepted"
+            )));
         }
         Ok(())
     }
@@ -220,7 +221,7 @@ fn last_of_several(requests: &[WriteRequest]) -> BTreeSet<usize> {
 
 /// The result of a write that has got none in time.
 fn late() -> Written {
-    Err(format!(
-        "the primary and all owners of the key {NOT_IN_TIME}; the write may have taken effect"
-    ))
+    Err(RefusalKind::OutcomeUnknown.because(format!(
+        "the replicas of the key {NOT_IN_TIME}; the write {MAY_HAVE_TAKEN_EFFECT}"
+    )))
 }

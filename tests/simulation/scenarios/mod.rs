@@ -20,6 +20,7 @@ mod original;
 mod pages;
 mod races;
 mod random;
+mod refusals;
 mod replays;
 mod restores;
 mod retries;

@@ -23,6 +23,8 @@ all_structs = []
 class Iface(thrifty_p2p.gen.locator.Locator.Iface):
     def get(self, key):
         """
+        The read of 2009. It returns an empty value for a missing key. Prefer `fetch`.
+
         Parameters:
          - key
 
@@ -31,6 +33,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def put(self, key, value):
         """
+        The write of 2009, which is not acknowledged. Prefer `write`.
+
         Parameters:
          - key
          - value
@@ -40,7 +44,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def write(self, key, value):
         """
-        Writes a value. Returns its version when it is in place on all owners.
+        Writes a value, and returns its version once all replicas have it.
 
         Parameters:
          - key
@@ -51,7 +55,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def fetch(self, key):
         """
-        Reads a value, if there is one.
+        Reads a key. The result has no value if the key is missing.
 
         Parameters:
          - key
@@ -61,7 +65,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def unset(self, key):
         """
-        Deletes a key. Was there a value?
+        Deletes a key, and returns true if it had a value.
 
         Parameters:
          - key
@@ -71,9 +75,11 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def write_if(self, key, value, version):
         """
-        `write` if the key has that version, as `fetch` returned it; 0: if it has no value. Otherwise
-        the result `differs`. Refused beside nodes of the original, whose puts have no versions. Each
-        call is a write of its own: to repeat a call that broke, give `write_many` an id.
+        Writes a value only if the key has the given version, as returned by `fetch`. Version 0 means
+        only if the key has no value. If the condition is not met, the result has `differs` set.
+
+        Conditions are refused while the cluster has legacy nodes, whose puts have no versions. Each call
+        is a separate write. To retry safely after a broken connection, use `write_many` with an id.
 
         Parameters:
          - key
@@ -85,7 +91,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def unset_if(self, key, version):
         """
-        `unset` on the same condition.
+        Deletes a key on the same condition as `write_if`.
 
         Parameters:
          - key
@@ -96,7 +102,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def write_many(self, writes):
         """
-        `write` or `unset` for each of these. Each takes effect by itself.
+        Writes or deletes several keys, and returns one result for each write. The call is not atomic:
+        each write succeeds or fails by itself. If the call throws, it has written nothing.
 
         Parameters:
          - writes
@@ -106,7 +113,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def fetch_many(self, keys):
         """
-        `fetch` for each key.
+        Reads several keys. If their values do not fit into one reply, it returns results for the first
+        keys only (at least one). Ask again for the rest.
 
         Parameters:
          - keys
@@ -116,11 +124,12 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def list_keys(self, prefix, cursor, limit):
         """
-        The next keys of the network with that prefix, in the order of their bytes: at most `limit`,
-        65,536 or 4 MiB of them. The first page has an empty cursor, any other that of the page
-        before. A key that has a value all the while is in exactly one page, a deleted one in none.
-        A page of any size takes a walk through all keys of the network: ask for large ones. Refused
-        if a member does not answer within ten seconds, or in a split may have other keys.
+        Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
+        never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
+        the previous page after that. A key that has a value throughout the listing appears exactly once.
+
+        Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
+        a member does not answer within ten seconds, or if keys may be beyond a network partition.
 
         Parameters:
          - prefix
@@ -132,17 +141,17 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def topology(self):
         """
-        Refused by a node that has not joined its network yet, and may know no other member.
+        Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
 
         """
         pass
 
     def scan(self, placement_id, cursor, range, with_values):
         """
-        The next keys of that range whose primary the callee is in that placement, with their values
-        or without. Refused unless the callee is settled in it (see `stats`), so that a client that
-        scans all members at one placement sees every key once. An application exception if keys may
-        be on the other side of a split: asking again does not help.
+        Returns the next page of the keys in `range` for which this node is the primary. The call is
+        refused unless the node is settled in the given placement (see `stats`), so a client that scans
+        all members with the same placement id sees every key once. If keys may be beyond a network
+        partition, it throws an application exception instead, because asking again would not help.
 
         Parameters:
          - placement_id
@@ -155,9 +164,9 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def write_as_primary(self, writes, generation):
         """
-        Forwards writes to their primary, the process of that generation, which assigns their
-        versions. A process that was declared down since then refuses: the caller has turned
-        to another primary. Without writes only the clock is returned.
+        Executes writes at their primary, which assigns their versions. `generation` names the process
+        that the caller expects. A process that has been declared down since then does nothing, because
+        the caller may have turned to another primary. With no writes, the call just returns the clock.
 
         Parameters:
          - writes
@@ -166,10 +175,30 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def stats(self, count_primary):
+        """
+        Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
+
+        Parameters:
+         - count_primary
+
+        """
+        pass
+
+    def held_copy(self, key):
+        """
+        Returns what this node holds for a key, whether or not it is one of the key's replicas.
+
+        Parameters:
+         - key
+
+        """
+        pass
+
     def replicate(self, primary, copies, placement_id, finished):
         """
-        Keeps copies, as one of their owners, for a primary with that current placement. All its
-        writes with smaller sequence numbers than `finished` are finished: their copies can be read.
+        Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
+        primary with a sequence number below `finished` are committed, so the replica may serve them.
 
         Parameters:
          - primary
@@ -182,8 +211,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def wait_until_finished(self, generation, sequence):
         """
-        Waits, for a second at most, until the callee, the process of that generation, has finished
-        the write of that sequence number. Is it?
+        Waits up to half a second for the process of this generation to commit its write with this
+        sequence number. Returns true if the write is committed.
 
         Parameters:
          - generation
@@ -194,8 +223,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def recall_writes(self, ids):
         """
-        What became of these writes, if the callee knows. Version 0: it does not; -2: it does not
-        know yet.
+        Looks writes up in this node's result cache. Version 0 in a result means that the node does not
+        know the write, and -2 means that the result is not certain yet.
 
         Parameters:
          - ids
@@ -205,7 +234,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def fetch_as_owner(self, keys, placement_id):
         """
-        What the callee holds for each key as an owner in that placement.
+        Reads keys from this node's own table, as their replica in the given placement.
 
         Parameters:
          - keys
@@ -216,8 +245,9 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def confirm(self, member, placement_id):
         """
-        Does the callee have that placement too, with this member in it? If so it confirms no node
-        without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
+        Returns true if this node has the given placement and `member` is in it. The node then confirms
+        no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
+        `report` while some member is too old to know that method.
 
         Parameters:
          - member
@@ -228,7 +258,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def report(self, report):
         """
-        Exchanges votes and leases, where splits stop a store.
+        Exchanges votes and leases in a cluster that runs with `--on-split stop`.
 
         Parameters:
          - report
@@ -238,7 +268,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def rebalance_status(self, status, wants_history):
         """
-        Exchanges the state of the rebalance.
+        Exchanges the progress of the rebalance.
 
         Parameters:
          - status
@@ -249,7 +279,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def pull(self, pull):
         """
-        Copies a page of what the puller owns.
+        Returns a page of the keys that the puller replicates.
 
         Parameters:
          - pull
@@ -259,32 +289,12 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def pull_writes(self, pull, place):
         """
-        What became of the recent writes of the keys that `pull` is for, from that place on; 0 at first.
-        To be called when all pages were copied.
+        Returns a page of cached write results for the keys of `pull`. The puller calls this after it has
+        copied all keys, with `place` 0 at first and `next_place` after that.
 
         Parameters:
          - pull
          - place
-
-        """
-        pass
-
-    def stats(self, count_primary):
-        """
-        What the callee holds. `count_primary` also asks for the number of its primary keys.
-
-        Parameters:
-         - count_primary
-
-        """
-        pass
-
-    def held_copy(self, key):
-        """
-        What the callee holds of a key, as an owner or not. For programs that explain a store.
-
-        Parameters:
-         - key
 
         """
         pass
@@ -296,6 +306,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def get(self, key):
         """
+        The read of 2009. It returns an empty value for a missing key. Prefer `fetch`.
+
         Parameters:
          - key
 
@@ -328,6 +340,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def put(self, key, value):
         """
+        The write of 2009, which is not acknowledged. Prefer `write`.
+
         Parameters:
          - key
          - value
@@ -346,7 +360,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def write(self, key, value):
         """
-        Writes a value. Returns its version when it is in place on all owners.
+        Writes a value, and returns its version once all replicas have it.
 
         Parameters:
          - key
@@ -384,7 +398,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def fetch(self, key):
         """
-        Reads a value, if there is one.
+        Reads a key. The result has no value if the key is missing.
 
         Parameters:
          - key
@@ -420,7 +434,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def unset(self, key):
         """
-        Deletes a key. Was there a value?
+        Deletes a key, and returns true if it had a value.
 
         Parameters:
          - key
@@ -456,9 +470,11 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def write_if(self, key, value, version):
         """
-        `write` if the key has that version, as `fetch` returned it; 0: if it has no value. Otherwise
-        the result `differs`. Refused beside nodes of the original, whose puts have no versions. Each
-        call is a write of its own: to repeat a call that broke, give `write_many` an id.
+        Writes a value only if the key has the given version, as returned by `fetch`. Version 0 means
+        only if the key has no value. If the condition is not met, the result has `differs` set.
+
+        Conditions are refused while the cluster has legacy nodes, whose puts have no versions. Each call
+        is a separate write. To retry safely after a broken connection, use `write_many` with an id.
 
         Parameters:
          - key
@@ -498,7 +514,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def unset_if(self, key, version):
         """
-        `unset` on the same condition.
+        Deletes a key on the same condition as `write_if`.
 
         Parameters:
          - key
@@ -536,7 +552,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def write_many(self, writes):
         """
-        `write` or `unset` for each of these. Each takes effect by itself.
+        Writes or deletes several keys, and returns one result for each write. The call is not atomic:
+        each write succeeds or fails by itself. If the call throws, it has written nothing.
 
         Parameters:
          - writes
@@ -572,7 +589,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def fetch_many(self, keys):
         """
-        `fetch` for each key.
+        Reads several keys. If their values do not fit into one reply, it returns results for the first
+        keys only (at least one). Ask again for the rest.
 
         Parameters:
          - keys
@@ -608,11 +626,12 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def list_keys(self, prefix, cursor, limit):
         """
-        The next keys of the network with that prefix, in the order of their bytes: at most `limit`,
-        65,536 or 4 MiB of them. The first page has an empty cursor, any other that of the page
-        before. A key that has a value all the while is in exactly one page, a deleted one in none.
-        A page of any size takes a walk through all keys of the network: ask for large ones. Refused
-        if a member does not answer within ten seconds, or in a split may have other keys.
+        Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
+        never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
+        the previous page after that. A key that has a value throughout the listing appears exactly once.
+
+        Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
+        a member does not answer within ten seconds, or if keys may be beyond a network partition.
 
         Parameters:
          - prefix
@@ -652,7 +671,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def topology(self):
         """
-        Refused by a node that has not joined its network yet, and may know no other member.
+        Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
 
         """
         self.send_topology()
@@ -684,10 +703,10 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def scan(self, placement_id, cursor, range, with_values):
         """
-        The next keys of that range whose primary the callee is in that placement, with their values
-        or without. Refused unless the callee is settled in it (see `stats`), so that a client that
-        scans all members at one placement sees every key once. An application exception if keys may
-        be on the other side of a split: asking again does not help.
+        Returns the next page of the keys in `range` for which this node is the primary. The call is
+        refused unless the node is settled in the given placement (see `stats`), so a client that scans
+        all members with the same placement id sees every key once. If keys may be beyond a network
+        partition, it throws an application exception instead, because asking again would not help.
 
         Parameters:
          - placement_id
@@ -729,9 +748,9 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def write_as_primary(self, writes, generation):
         """
-        Forwards writes to their primary, the process of that generation, which assigns their
-        versions. A process that was declared down since then refuses: the caller has turned
-        to another primary. Without writes only the clock is returned.
+        Executes writes at their primary, which assigns their versions. `generation` names the process
+        that the caller expects. A process that has been declared down since then does nothing, because
+        the caller may have turned to another primary. With no writes, the call just returns the clock.
 
         Parameters:
          - writes
@@ -767,10 +786,78 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "write_as_primary failed: unknown result")
 
+    def stats(self, count_primary):
+        """
+        Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
+
+        Parameters:
+         - count_primary
+
+        """
+        self.send_stats(count_primary)
+        return self.recv_stats()
+
+    def send_stats(self, count_primary):
+        self._oprot.writeMessageBegin('stats', TMessageType.CALL, self._seqid)
+        args = stats_args()
+        args.count_primary = count_primary
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_stats(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = stats_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "stats failed: unknown result")
+
+    def held_copy(self, key):
+        """
+        Returns what this node holds for a key, whether or not it is one of the key's replicas.
+
+        Parameters:
+         - key
+
+        """
+        self.send_held_copy(key)
+        return self.recv_held_copy()
+
+    def send_held_copy(self, key):
+        self._oprot.writeMessageBegin('held_copy', TMessageType.CALL, self._seqid)
+        args = held_copy_args()
+        args.key = key
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_held_copy(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = held_copy_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "held_copy failed: unknown result")
+
     def replicate(self, primary, copies, placement_id, finished):
         """
-        Keeps copies, as one of their owners, for a primary with that current placement. All its
-        writes with smaller sequence numbers than `finished` are finished: their copies can be read.
+        Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
+        primary with a sequence number below `finished` are committed, so the replica may serve them.
 
         Parameters:
          - primary
@@ -810,8 +897,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def wait_until_finished(self, generation, sequence):
         """
-        Waits, for a second at most, until the callee, the process of that generation, has finished
-        the write of that sequence number. Is it?
+        Waits up to half a second for the process of this generation to commit its write with this
+        sequence number. Returns true if the write is committed.
 
         Parameters:
          - generation
@@ -849,8 +936,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def recall_writes(self, ids):
         """
-        What became of these writes, if the callee knows. Version 0: it does not; -2: it does not
-        know yet.
+        Looks writes up in this node's result cache. Version 0 in a result means that the node does not
+        know the write, and -2 means that the result is not certain yet.
 
         Parameters:
          - ids
@@ -886,7 +973,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def fetch_as_owner(self, keys, placement_id):
         """
-        What the callee holds for each key as an owner in that placement.
+        Reads keys from this node's own table, as their replica in the given placement.
 
         Parameters:
          - keys
@@ -924,8 +1011,9 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def confirm(self, member, placement_id):
         """
-        Does the callee have that placement too, with this member in it? If so it confirms no node
-        without this member for two seconds. Asked where splits stop a store, while a member lacks `report`.
+        Returns true if this node has the given placement and `member` is in it. The node then confirms
+        no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
+        `report` while some member is too old to know that method.
 
         Parameters:
          - member
@@ -963,7 +1051,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def report(self, report):
         """
-        Exchanges votes and leases, where splits stop a store.
+        Exchanges votes and leases in a cluster that runs with `--on-split stop`.
 
         Parameters:
          - report
@@ -999,7 +1087,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def rebalance_status(self, status, wants_history):
         """
-        Exchanges the state of the rebalance.
+        Exchanges the progress of the rebalance.
 
         Parameters:
          - status
@@ -1037,7 +1125,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def pull(self, pull):
         """
-        Copies a page of what the puller owns.
+        Returns a page of the keys that the puller replicates.
 
         Parameters:
          - pull
@@ -1073,8 +1161,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def pull_writes(self, pull, place):
         """
-        What became of the recent writes of the keys that `pull` is for, from that place on; 0 at first.
-        To be called when all pages were copied.
+        Returns a page of cached write results for the keys of `pull`. The puller calls this after it has
+        copied all keys, with `place` 0 at first and `next_place` after that.
 
         Parameters:
          - pull
@@ -1110,74 +1198,6 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "pull_writes failed: unknown result")
 
-    def stats(self, count_primary):
-        """
-        What the callee holds. `count_primary` also asks for the number of its primary keys.
-
-        Parameters:
-         - count_primary
-
-        """
-        self.send_stats(count_primary)
-        return self.recv_stats()
-
-    def send_stats(self, count_primary):
-        self._oprot.writeMessageBegin('stats', TMessageType.CALL, self._seqid)
-        args = stats_args()
-        args.count_primary = count_primary
-        args.write(self._oprot)
-        self._oprot.writeMessageEnd()
-        self._oprot.trans.flush()
-
-    def recv_stats(self):
-        iprot = self._iprot
-        (fname, mtype, rseqid) = iprot.readMessageBegin()
-        if mtype == TMessageType.EXCEPTION:
-            x = TApplicationException()
-            x.read(iprot)
-            iprot.readMessageEnd()
-            raise x
-        result = stats_result()
-        result.read(iprot)
-        iprot.readMessageEnd()
-        if result.success is not None:
-            return result.success
-        raise TApplicationException(TApplicationException.MISSING_RESULT, "stats failed: unknown result")
-
-    def held_copy(self, key):
-        """
-        What the callee holds of a key, as an owner or not. For programs that explain a store.
-
-        Parameters:
-         - key
-
-        """
-        self.send_held_copy(key)
-        return self.recv_held_copy()
-
-    def send_held_copy(self, key):
-        self._oprot.writeMessageBegin('held_copy', TMessageType.CALL, self._seqid)
-        args = held_copy_args()
-        args.key = key
-        args.write(self._oprot)
-        self._oprot.writeMessageEnd()
-        self._oprot.trans.flush()
-
-    def recv_held_copy(self):
-        iprot = self._iprot
-        (fname, mtype, rseqid) = iprot.readMessageBegin()
-        if mtype == TMessageType.EXCEPTION:
-            x = TApplicationException()
-            x.read(iprot)
-            iprot.readMessageEnd()
-            raise x
-        result = held_copy_result()
-        result.read(iprot)
-        iprot.readMessageEnd()
-        if result.success is not None:
-            return result.success
-        raise TApplicationException(TApplicationException.MISSING_RESULT, "held_copy failed: unknown result")
-
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -1195,6 +1215,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["topology"] = Processor.process_topology
         self._processMap["scan"] = Processor.process_scan
         self._processMap["write_as_primary"] = Processor.process_write_as_primary
+        self._processMap["stats"] = Processor.process_stats
+        self._processMap["held_copy"] = Processor.process_held_copy
         self._processMap["replicate"] = Processor.process_replicate
         self._processMap["wait_until_finished"] = Processor.process_wait_until_finished
         self._processMap["recall_writes"] = Processor.process_recall_writes
@@ -1204,8 +1226,6 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["rebalance_status"] = Processor.process_rebalance_status
         self._processMap["pull"] = Processor.process_pull
         self._processMap["pull_writes"] = Processor.process_pull_writes
-        self._processMap["stats"] = Processor.process_stats
-        self._processMap["held_copy"] = Processor.process_held_copy
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -1548,6 +1568,52 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         oprot.writeMessageEnd()
         oprot.trans.flush()
 
+    def process_stats(self, seqid, iprot, oprot):
+        args = stats_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = stats_result()
+        try:
+            result.success = self._handler.stats(args.count_primary)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("stats", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_held_copy(self, seqid, iprot, oprot):
+        args = held_copy_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = held_copy_result()
+        try:
+            result.success = self._handler.held_copy(args.key)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("held_copy", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
     def process_replicate(self, seqid, iprot, oprot):
         args = replicate_args()
         args.read(iprot)
@@ -1775,52 +1841,6 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("pull_writes", msg_type, seqid)
-        result.write(oprot)
-        oprot.writeMessageEnd()
-        oprot.trans.flush()
-
-    def process_stats(self, seqid, iprot, oprot):
-        args = stats_args()
-        args.read(iprot)
-        iprot.readMessageEnd()
-        result = stats_result()
-        try:
-            result.success = self._handler.stats(args.count_primary)
-            msg_type = TMessageType.REPLY
-        except TTransport.TTransportException:
-            raise
-        except TApplicationException as ex:
-            logging.exception('TApplication exception in handler')
-            msg_type = TMessageType.EXCEPTION
-            result = ex
-        except Exception:
-            logging.exception('Unexpected exception in handler')
-            msg_type = TMessageType.EXCEPTION
-            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
-        oprot.writeMessageBegin("stats", msg_type, seqid)
-        result.write(oprot)
-        oprot.writeMessageEnd()
-        oprot.trans.flush()
-
-    def process_held_copy(self, seqid, iprot, oprot):
-        args = held_copy_args()
-        args.read(iprot)
-        iprot.readMessageEnd()
-        result = held_copy_result()
-        try:
-            result.success = self._handler.held_copy(args.key)
-            msg_type = TMessageType.REPLY
-        except TTransport.TTransportException:
-            raise
-        except TApplicationException as ex:
-            logging.exception('TApplication exception in handler')
-            msg_type = TMessageType.EXCEPTION
-            result = ex
-        except Exception:
-            logging.exception('Unexpected exception in handler')
-            msg_type = TMessageType.EXCEPTION
-            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
-        oprot.writeMessageBegin("held_copy", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -2418,6 +2438,88 @@ write_as_primary_result.thrift_spec = (
 )
 
 
+class stats_args(TBase):
+    """
+    Attributes:
+     - count_primary
+
+    """
+
+    __slots__ = (
+        'count_primary',
+    )
+
+
+    def __init__(self, count_primary=None,):
+        self.count_primary = count_primary
+all_structs.append(stats_args)
+stats_args.thrift_spec = (
+    None,  # 0
+    (1, TType.BOOL, 'count_primary', None, None, ),  # 1
+)
+
+
+class stats_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(stats_result)
+stats_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [NodeStats, None], None, ),  # 0
+)
+
+
+class held_copy_args(TBase):
+    """
+    Attributes:
+     - key
+
+    """
+
+    __slots__ = (
+        'key',
+    )
+
+
+    def __init__(self, key=None,):
+        self.key = key
+all_structs.append(held_copy_args)
+held_copy_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+)
+
+
+class held_copy_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(held_copy_result)
+held_copy_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [HeldCopy, None], None, ),  # 0
+)
+
+
 class replicate_args(TBase):
     """
     Attributes:
@@ -2848,88 +2950,6 @@ all_structs.append(pull_writes_result)
 pull_writes_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [RecentWrites, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
-)
-
-
-class stats_args(TBase):
-    """
-    Attributes:
-     - count_primary
-
-    """
-
-    __slots__ = (
-        'count_primary',
-    )
-
-
-    def __init__(self, count_primary=None,):
-        self.count_primary = count_primary
-all_structs.append(stats_args)
-stats_args.thrift_spec = (
-    None,  # 0
-    (1, TType.BOOL, 'count_primary', None, None, ),  # 1
-)
-
-
-class stats_result(TBase):
-    """
-    Attributes:
-     - success
-
-    """
-
-    __slots__ = (
-        'success',
-    )
-
-
-    def __init__(self, success=None,):
-        self.success = success
-all_structs.append(stats_result)
-stats_result.thrift_spec = (
-    (0, TType.STRUCT, 'success', [NodeStats, None], None, ),  # 0
-)
-
-
-class held_copy_args(TBase):
-    """
-    Attributes:
-     - key
-
-    """
-
-    __slots__ = (
-        'key',
-    )
-
-
-    def __init__(self, key=None,):
-        self.key = key
-all_structs.append(held_copy_args)
-held_copy_args.thrift_spec = (
-    None,  # 0
-    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
-)
-
-
-class held_copy_result(TBase):
-    """
-    Attributes:
-     - success
-
-    """
-
-    __slots__ = (
-        'success',
-    )
-
-
-    def __init__(self, success=None,):
-        self.success = success
-all_structs.append(held_copy_result)
-held_copy_result.thrift_spec = (
-    (0, TType.STRUCT, 'success', [HeldCopy, None], None, ),  # 0
 )
 fix_spec(all_structs)
 del all_structs

@@ -18,9 +18,48 @@ from thrift.protocol.TBase import TBase, TFrozenBase, TExceptionBase, TFrozenExc
 all_structs = []
 
 
+class RefusalKind(TBase):
+    """
+    The kind of a refusal. OUTCOME_UNKNOWN is the only kind after which a write may have taken
+    effect. Every other kind, including any added later, means that the attempt has not taken effect
+    and never will.
+
+    Nodes of version 0.1.0 send no kind. If the kind is absent, the outcome is unknown exactly when
+    the reason contains the words "may have taken effect".
+
+    """
+    OUTCOME_UNKNOWN = 1
+    UNAVAILABLE = 2
+    OVER_LIMIT = 3
+    OUT_OF_SPACE = 4
+    UNSUPPORTED = 5
+    INVALID = 6
+    ABORTED = 7
+
+    _VALUES_TO_NAMES = {
+        1: "OUTCOME_UNKNOWN",
+        2: "UNAVAILABLE",
+        3: "OVER_LIMIT",
+        4: "OUT_OF_SPACE",
+        5: "UNSUPPORTED",
+        6: "INVALID",
+        7: "ABORTED",
+    }
+
+    _NAMES_TO_VALUES = {
+        "OUTCOME_UNKNOWN": 1,
+        "UNAVAILABLE": 2,
+        "OVER_LIMIT": 3,
+        "OUT_OF_SPACE": 4,
+        "UNSUPPORTED": 5,
+        "INVALID": 6,
+        "ABORTED": 7,
+    }
+
+
 class Phase(TBase):
     """
-    How far a node is with the rebalance to its current placement.
+    How far a node has come in the rebalance to its current placement.
 
     """
     INSTALLED = 0
@@ -48,20 +87,24 @@ class Phase(TBase):
 
 class Refused(TFrozenExceptionBase):
     """
-    The call was refused, for this reason (text for a person).
+    The node refused the call, or could not complete it. Check `kind` before you repeat a write. The
+    exception describes this call only, and says nothing about earlier attempts of the same write.
 
     Attributes:
-     - reason
+     - reason: An explanation for people. Its wording may change between versions.
+     - kind
 
     """
 
     __slots__ = (
         'reason',
+        'kind',
     )
 
 
-    def __init__(self, reason=None,):
+    def __init__(self, reason=None, kind=None,):
         super(Refused, self).__setattr__('reason', reason)
+        super(Refused, self).__setattr__('kind', kind)
 
     def __setattr__(self, *args):
         raise TypeError("can't modify immutable instance")
@@ -70,7 +113,7 @@ class Refused(TFrozenExceptionBase):
         raise TypeError("can't modify immutable instance")
 
     def __hash__(self):
-        return hash(self.__class__) ^ hash((self.reason, ))
+        return hash(self.__class__) ^ hash((self.reason, self.kind, ))
 
     def __str__(self):
         return repr(self)
@@ -78,12 +121,12 @@ class Refused(TFrozenExceptionBase):
 
 class ReadResult(TBase):
     """
-    The result of a read. No value and version 0: the key was never written.
+    The result of a read. A key that was never written has no value and version 0.
 
     Attributes:
      - value
      - version
-     - expires_at: When the value expires, if it does: in milliseconds since 1970, by the clocks of most nodes.
+     - expires_at: When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes.
 
     """
 
@@ -100,42 +143,15 @@ class ReadResult(TBase):
         self.expires_at = expires_at
 
 
-class KeyValue(TBase):
-    """
-    A key with its value or, without a value, its tombstone.
-
-    Attributes:
-     - key: Always present. Optional so that a missing field is not read as the empty key.
-     - value
-     - version
-     - expires_at: As in `ReadResult`.
-
-    """
-
-    __slots__ = (
-        'key',
-        'value',
-        'version',
-        'expires_at',
-    )
-
-
-    def __init__(self, key=None, value=None, version=None, expires_at=None,):
-        self.key = key
-        self.value = value
-        self.version = version
-        self.expires_at = expires_at
-
-
 class WriteId(TBase):
     """
-    Names one write, however often it is sent: a random number of the process that made the
-    name, and a number that it uses once.
+    Identifies a write across all its attempts, so that a retry is not applied twice. Choose both
+    numbers at random for each write.
 
     Attributes:
      - origin
      - number
-     - age: In `recall_writes`: how long ago its first attempt began, in milliseconds.
+     - age: Only in `recall_writes` and `pull_writes`: the age of the write in milliseconds.
 
     """
 
@@ -154,20 +170,21 @@ class WriteId(TBase):
 
 class Write(TBase):
     """
-    A write.
+    One write or deletion. Only `key` is needed.
 
     Attributes:
-     - key: Always present. Optional so that a missing field is not read as the empty key.
-     - value: Without a value the key is deleted.
-     - id: The same in every attempt. Without it an attempt after a broken call can write twice.
-     - is_retry: An earlier attempt, which another process got, may have taken effect.
-     - deadline: The write must not start later, by the callee's clock in milliseconds: its last known
-    time (see `PrimaryReply`) and what has passed since then. Without it a write with an id
-    takes longer, because the callee asks all others whether they know it.
-     - started: When the first attempt started, or before, by the callee's clock. Without it a write with an
-    id takes longer after a change of the members: the callee asks all others.
-     - if_version: Write only if the key has this version; 0: only if it has no value.
-     - ttl: The value is deleted after so many milliseconds; 0: never. Refused beside nodes of the original.
+     - key: Must be set. It is declared optional so that a missing key is not read as the empty key.
+     - value: The new value. If it is absent, the key is deleted.
+     - id: Send the same id in every attempt. Without an id, a retry can apply the write twice.
+     - is_retry: True if an earlier attempt went to another process and may have taken effect there.
+     - deadline: The write must not start after this time, in milliseconds on the clock of the called node. To
+    estimate that clock, take `PrimaryReply.clock` and add the time since that reply. A write with
+    an id but no deadline is slower, because the node asks all members whether they know the id.
+     - started: A time at or before the start of the first attempt, on the same clock. Without it, a write with
+    an id is slower after a membership change, because the node asks all members about the id.
+     - if_version: Write only if the key has this version. 0 means only if the key has no value.
+     - ttl: The value expires after this many milliseconds. 0 means never. An expiry is refused while the
+    cluster has legacy nodes.
 
     """
 
@@ -196,15 +213,17 @@ class Write(TBase):
 
 class WriteResult(TBase):
     """
-    The result of a write.
+    The result of one write. Check `refused` first, then `differs`.
 
     Attributes:
-     - version: The version that was written; -1: the callee is not the primary of the key, and did
-    nothing; -2: the write is not finished, ask again with the same id.
-     - existed: Was there a value before?
-     - refused: Why the write was refused, if it was. It has not taken effect and never will.
-     - differs: The key has another version than the write depends on: nothing was written. `version` is the
-    one that the key has, 0 without a value; `existed`: has it a value?
+     - version: The version that was written. The methods between nodes can also return -1 (the node is not
+    the key's primary and did nothing) and -2 (the write is pending; ask again with the same id).
+     - existed: True if the key had a value before the write.
+     - refused: If present, the write was not acknowledged, and this is the explanation for people. Whether it
+    may have taken effect all the same depends on `refusal_kind`.
+     - differs: True if nothing was written because the condition was not met. `version` is then the key's
+    current version (0 if it has no value), and `existed` says whether it has a value.
+     - refusal_kind: The kind of the refusal, if `refused` is present.
 
     """
 
@@ -213,146 +232,78 @@ class WriteResult(TBase):
         'existed',
         'refused',
         'differs',
+        'refusal_kind',
     )
 
 
-    def __init__(self, version=None, existed=None, refused=None, differs=None,):
+    def __init__(self, version=None, existed=None, refused=None, differs=None, refusal_kind=None,):
         self.version = version
         self.existed = existed
         self.refused = refused
         self.differs = differs
+        self.refusal_kind = refusal_kind
 
 
-class PrimaryReply(TBase):
+class ListedKey(TBase):
     """
-    The results of writes at their primary.
+    One key in a listing. Only keys that have a value are listed.
 
     Attributes:
-     - results
-     - clock: Milliseconds since the callee started.
-
-    """
-
-    __slots__ = (
-        'results',
-        'clock',
-    )
-
-
-    def __init__(self, results=None, clock=None,):
-        self.results = results
-        self.clock = clock
-
-
-class Copy(TBase):
-    """
-    A copy of a write for an owner of its key.
-
-    Attributes:
-     - key: Always present. Optional so that a missing field is not read as the empty key.
-     - value
+     - key
+     - bytes: The size of the value in bytes.
      - version
-     - sequence: Numbers the writes that the sender coordinates.
-     - id: Names the write, unless this copies what another process wrote.
-     - existed: Was there a value before?
-     - is_undo: The write was given up. This copy restores what the key had before.
-     - must_keep: The owner must keep it whether it has room or not.
-     - differs: The write was not made, because the key has this version, which the owner may have.
-     - expires_at: As in `ReadResult`.
-     - replaces: The write depends on this version. Those of other primaries in between were skipped.
+     - value: The value, if the caller asked for values.
+     - expires_at: When the value expires, as in `ReadResult`.
 
     """
 
     __slots__ = (
         'key',
-        'value',
+        'bytes',
         'version',
-        'sequence',
-        'id',
-        'existed',
-        'is_undo',
-        'must_keep',
-        'differs',
+        'value',
         'expires_at',
-        'replaces',
     )
 
 
-    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None,):
+    def __init__(self, key=None, bytes=None, version=None, value=None, expires_at=None,):
         self.key = key
-        self.value = value
+        self.bytes = bytes
         self.version = version
-        self.sequence = sequence
-        self.id = id
-        self.existed = existed
-        self.is_undo = is_undo
-        self.must_keep = must_keep
-        self.differs = differs
+        self.value = value
         self.expires_at = expires_at
-        self.replaces = replaces
 
 
-class Rejection(TBase):
+class KeyPage(TBase):
     """
-    A copy that an owner did not keep: its index among those sent, from 0, and why.
+    One page of a listing, with the keys in byte order.
 
     Attributes:
-     - index
-     - reason
-     - newer: The owner has this version, which is larger.
-     - finished: That entry, if its write is finished and the copy was one that must be kept: it takes the
-    place of a copy that is replayed.
+     - keys
+     - cursor: The cursor for the next page. It is absent in the last page.
 
     """
 
     __slots__ = (
-        'index',
-        'reason',
-        'newer',
-        'finished',
+        'keys',
+        'cursor',
     )
 
 
-    def __init__(self, index=None, reason=None, newer=None, finished=None,):
-        self.index = index
-        self.reason = reason
-        self.newer = newer
-        self.finished = finished
-
-
-class ReplicateResult(TBase):
-    """
-    The result of `replicate`: the callee's current placement, and the copies it did not keep.
-
-    Attributes:
-     - placement_id
-     - rejections
-     - is_fenced: None was kept: the callee does not know the sender, or takes it for gone.
-
-    """
-
-    __slots__ = (
-        'placement_id',
-        'rejections',
-        'is_fenced',
-    )
-
-
-    def __init__(self, placement_id=None, rejections=None, is_fenced=None,):
-        self.placement_id = placement_id
-        self.rejections = rejections
-        self.is_fenced = is_fenced
+    def __init__(self, keys=None, cursor=None,):
+        self.keys = keys
+        self.cursor = cursor
 
 
 class NodeId(TBase):
     """
-    One process: a location, and the incarnation with which the process became a member.
+    Identifies one process: its address, and the incarnation with which it became a member.
 
     Attributes:
      - location
      - generation
-     - zone: Copies of a key go to distinct zones: the first four bytes of the md5 of the process's tag `zone`,
-    if it has one.
+     - zone: The first four bytes of the MD5 of the node's tag `zone`, if it has that tag. The replicas of a
+    key are placed in different zones.
 
     """
 
@@ -369,361 +320,60 @@ class NodeId(TBase):
         self.zone = zone
 
 
-class Saved(TBase):
+class Topology(TBase):
     """
-    What a node has saved about itself.
+    The members of the cluster, for clients that send each call straight to the key's primary.
 
     Attributes:
-     - lives: The processes whose keys it has.
-     - placement: The last placement by which it read.
-     - settlement
+     - members: The members of the node's current placement. Send a write to the key's primary among them.
+     - has_legacy: True if the ring has legacy nodes, which are not listed in `members`. The client must then let
+    a node route every call.
+     - read_members: During a rebalance, the members of the earlier placement that still serves reads. Send a read
+    to the key's primary among them. The list is empty if reads use the current placement.
+     - network: The service type, followed by a slash and the cluster's id if it has one.
 
     """
 
     __slots__ = (
-        'lives',
-        'placement',
-        'settlement',
-    )
-
-
-    def __init__(self, lives=None, placement=None, settlement=None,):
-        self.lives = lives
-        self.placement = placement
-        self.settlement = settlement
-
-
-class RebalanceStatus(TBase):
-    """
-    What a node reports of its rebalance.
-
-    Attributes:
-     - sender
-     - placement_id
-     - phase
-     - admitted
-     - read_placement_id: The placement that reads use; absent before the history was adopted.
-     - placement_ids: All placements of the sender's history, oldest first.
-     - seen_generation: The receiver's generation, if the sender counts on the receiver.
-     - replicas: Copies kept of each key; absent while unknown.
-     - sequence: Larger in a status that was sent later.
-     - gave_up: The receiver is leaving, and the sender has gone on without it.
-     - stops_on_split: In a split only the side with more than half of the members serves; absent while unknown.
-     - settlement: Larger for a later read placement.
-     - saved: What a node that is not admitted has in its directory; absent without one.
-     - is_forced: The operator does not want to wait for missing members.
-     - saved_in_join: In place of `saved` if that has no placement yet. An older node could take it for the newest one.
-
-    """
-
-    __slots__ = (
-        'sender',
-        'placement_id',
-        'phase',
-        'admitted',
-        'read_placement_id',
-        'placement_ids',
-        'seen_generation',
-        'replicas',
-        'sequence',
-        'gave_up',
-        'stops_on_split',
-        'settlement',
-        'saved',
-        'is_forced',
-        'saved_in_join',
-    )
-
-
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None,):
-        self.sender = sender
-        self.placement_id = placement_id
-        self.phase = phase
-        self.admitted = admitted
-        self.read_placement_id = read_placement_id
-        self.placement_ids = placement_ids
-        self.seen_generation = seen_generation
-        self.replicas = replicas
-        self.sequence = sequence
-        self.gave_up = gave_up
-        self.stops_on_split = stops_on_split
-        self.settlement = settlement
-        self.saved = saved
-        self.is_forced = is_forced
-        self.saved_in_join = saved_in_join
-
-
-class PlacementHistory(TBase):
-    """
-    The placements of an admitted node, oldest first.
-
-    Attributes:
-     - placements
-     - read_placement_id
-     - replicas
-     - stops_on_split
-     - settlement
-     - restored: The network was restored from what these processes have saved.
-     - restored_settlement: The settlement of that placement. 0 if the network did not wait for all that it needed.
-     - restored_at: The generation of the process that began it, which tells the time.
-
-    """
-
-    __slots__ = (
-        'placements',
-        'read_placement_id',
-        'replicas',
-        'stops_on_split',
-        'settlement',
-        'restored',
-        'restored_settlement',
-        'restored_at',
-    )
-
-
-    def __init__(self, placements=None, read_placement_id=None, replicas=None, stops_on_split=None, settlement=None, restored=None, restored_settlement=None, restored_at=None,):
-        self.placements = placements
-        self.read_placement_id = read_placement_id
-        self.replicas = replicas
-        self.stops_on_split = stops_on_split
-        self.settlement = settlement
-        self.restored = restored
-        self.restored_settlement = restored_settlement
-        self.restored_at = restored_at
-
-
-class StatusReply(TBase):
-    """
-    The reply to a status: the callee's own, and its history if it was asked for.
-
-    Attributes:
-     - status
-     - history
-
-    """
-
-    __slots__ = (
-        'status',
-        'history',
-    )
-
-
-    def __init__(self, status=None, history=None,):
-        self.status = status
-        self.history = history
-
-
-class Seat(TBase):
-    """
-    A member of a store that stops in splits.
-
-    Attributes:
-     - voter: A random number: of its data directory if it `is_durable`, else of its process.
-     - node
-     - is_durable
-     - is_leaving: It votes, but is not in the placement.
-
-    """
-
-    __slots__ = (
-        'voter',
-        'node',
-        'is_durable',
-        'is_leaving',
-    )
-
-
-    def __init__(self, voter=None, node=None, is_durable=None, is_leaving=None,):
-        self.voter = voter
-        self.node = node
-        self.is_durable = is_durable
-        self.is_leaving = is_leaving
-
-
-class Stamp(TBase):
-    """
-    Orders configurations, field by field. Voters are compared without a sign.
-
-    Attributes:
-     - era
-     - epoch
-     - founder
-
-    """
-
-    __slots__ = (
-        'era',
-        'epoch',
-        'founder',
-    )
-
-
-    def __init__(self, era=None, epoch=None, founder=None,):
-        self.era = era
-        self.epoch = epoch
-        self.founder = founder
-
-
-class Configuration(TBase):
-    """
-    The members of one epoch, which choose the next ones. Without seats, placements follow gossip.
-
-    Attributes:
-     - stamp
-     - seats
-     - absent: Dropped since the store was last settled; they may return with keys.
-
-    """
-
-    __slots__ = (
-        'stamp',
-        'seats',
-        'absent',
-    )
-
-
-    def __init__(self, stamp=None, seats=None, absent=None,):
-        self.stamp = stamp
-        self.seats = seats
-        self.absent = absent
-
-
-class Ballot(TBase):
-    """
-    Orders the attempts to choose a configuration.
-
-    Attributes:
-     - round
-     - voter
-
-    """
-
-    __slots__ = (
-        'round',
-        'voter',
-    )
-
-
-    def __init__(self, round=None, voter=None,):
-        self.round = round
-        self.voter = voter
-
-
-class Vote(TBase):
-    """
-    A member's state in the Paxos that chooses the next configuration.
-
-    Attributes:
-     - promised
-     - accepted_in
-     - accepted
-
-    """
-
-    __slots__ = (
-        'promised',
-        'accepted_in',
-        'accepted',
-    )
-
-
-    def __init__(self, promised=None, accepted_in=None, accepted=None,):
-        self.promised = promised
-        self.accepted_in = accepted_in
-        self.accepted = accepted
-
-
-class Report(TBase):
-    """
-    A node's part in the consensus. Fields from 7 on are about the configuration of `stamp`.
-
-    Attributes:
-     - network
-     - sender: The seat that the sender has or wants.
-     - gossip_generation: The generation of its record in the membership.
-     - is_goodbye: Its process ends.
-     - stamp
-     - configuration: Absent if the receiver is known to have it.
-     - vote
-     - vote_counts: The sender's grants have expired to all whom the accepted configuration drops.
-     - unheard: Voters with which it has had no contact for long.
-     - exited: Processes that have ended, and whose voters may return.
-     - lost: Processes that have ended with their voters.
-     - declared: Members that an operator has declared gone.
-     - served: While placements follow gossip: the last one in which the sender has served.
-     - grants: In a reply: the caller may count on the sender for two seconds from its call.
-
-    """
-
-    __slots__ = (
+        'members',
+        'has_legacy',
+        'read_members',
         'network',
-        'sender',
-        'gossip_generation',
-        'is_goodbye',
-        'stamp',
-        'configuration',
-        'vote',
-        'vote_counts',
-        'unheard',
-        'exited',
-        'lost',
-        'declared',
-        'served',
-        'grants',
     )
 
 
-    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None,):
+    def __init__(self, members=None, has_legacy=None, read_members=None, network=None,):
+        self.members = members
+        self.has_legacy = has_legacy
+        self.read_members = read_members
         self.network = network
-        self.sender = sender
-        self.gossip_generation = gossip_generation
-        self.is_goodbye = is_goodbye
-        self.stamp = stamp
-        self.configuration = configuration
-        self.vote = vote
-        self.vote_counts = vote_counts
-        self.unheard = unheard
-        self.exited = exited
-        self.lost = lost
-        self.declared = declared
-        self.served = served
-        self.grants = grants
 
 
-class Promises(TBase):
+class PrimaryReply(TBase):
     """
-    The file `promises` of a data directory.
+    The results of writes that were sent to their primary.
 
     Attributes:
-     - network
-     - voter
-     - generation
-     - configuration
-     - vote
+     - results
+     - clock: The node's clock: the milliseconds since its process started.
 
     """
 
     __slots__ = (
-        'network',
-        'voter',
-        'generation',
-        'configuration',
-        'vote',
+        'results',
+        'clock',
     )
 
 
-    def __init__(self, network=None, voter=None, generation=None, configuration=None, vote=None,):
-        self.network = network
-        self.voter = voter
-        self.generation = generation
-        self.configuration = configuration
-        self.vote = vote
+    def __init__(self, results=None, clock=None,):
+        self.results = results
+        self.clock = clock
 
 
 class Cursor(TBase):
     """
-    Where the copying of a table resumes: in this stripe, after this key of it. Keys are
-    ordered by their points, those of one point by their bytes.
+    A position in a node's table: in this stripe, after this key. Within a stripe, keys are ordered by
+    their points on the ring, and keys with the same point are in byte order.
 
     Attributes:
      - stripe
@@ -742,143 +392,65 @@ class Cursor(TBase):
         self.after = after
 
 
-class Pull(TBase):
+class KeyRange(TBase):
     """
-    A request for a page of the keys that the puller owns.
+    The keys that start with `prefix`, from `first` (inclusive) up to `limit` (exclusive, if set).
 
     Attributes:
-     - puller
-     - placement_id
-     - read_placement_id: The placement in which the puller holds what it owns, if there is one.
-     - down: Processes that the puller takes for down.
-     - cursor
-     - digests: Digests of what the puller has in that stripe, one for each of its buckets. Then the page ends
-    with the stripe.
+     - prefix
+     - first
+     - limit
 
     """
 
     __slots__ = (
-        'puller',
-        'placement_id',
-        'read_placement_id',
-        'down',
-        'cursor',
-        'digests',
+        'prefix',
+        'first',
+        'limit',
     )
 
 
-    def __init__(self, puller=None, placement_id=None, read_placement_id=None, down=None, cursor=None, digests=None,):
-        self.puller = puller
-        self.placement_id = placement_id
-        self.read_placement_id = read_placement_id
-        self.down = down
-        self.cursor = cursor
-        self.digests = digests
+    def __init__(self, prefix=None, first=None, limit=None,):
+        self.prefix = prefix
+        self.first = first
+        self.limit = limit
 
 
-class Page(TBase):
+class ScannedKeys(TBase):
     """
-    Some keys that the puller owns. Without `next_page`, the last page.
+    One page of a scan, in the order of `Cursor`.
 
     Attributes:
-     - pairs
-     - next_page
-     - busy: The source is busy with clients: pull slowly.
-     - same: Buckets of the stripe in which the callee has the same as the puller.
+     - keys
+     - next_page: The cursor for the next page. It is absent in the last page.
+     - busy: True if the node is busy with clients. The caller should pause between pages.
 
     """
 
     __slots__ = (
-        'pairs',
+        'keys',
         'next_page',
         'busy',
-        'same',
     )
 
 
-    def __init__(self, pairs=None, next_page=None, busy=None, same=None,):
-        self.pairs = pairs
+    def __init__(self, keys=None, next_page=None, busy=None,):
+        self.keys = keys
         self.next_page = next_page
         self.busy = busy
-        self.same = same
-
-
-class RecentWrite(TBase):
-    """
-    What became of a recent write.
-
-    Attributes:
-     - id: With its age: how long ago that became known.
-     - point: The place of its key on the ring: the first four bytes of the key's md5.
-     - version: As in `WriteResult`.
-     - existed
-     - differs
-     - is_undone: It was given up, and what the key had before was restored.
-     - is_from_disk: The callee has it from its disk, and the network starts again: the write has taken effect if
-    its key still has that version when the puller has all keys.
-
-    """
-
-    __slots__ = (
-        'id',
-        'point',
-        'version',
-        'existed',
-        'differs',
-        'is_undone',
-        'is_from_disk',
-    )
-
-
-    def __init__(self, id=None, point=None, version=None, existed=None, differs=None, is_undone=None, is_from_disk=None,):
-        self.id = id
-        self.point = point
-        self.version = version
-        self.existed = existed
-        self.differs = differs
-        self.is_undone = is_undone
-        self.is_from_disk = is_from_disk
-
-
-class RecentWrites(TBase):
-    """
-    What became of recent writes of keys that the puller owns.
-
-    Attributes:
-     - writes
-     - next_place: Where the next ones start. Absent with the last ones.
-     - restored_for: The network was started again from its disks, and nobody may know writes that began longer ago
-    than this, in milliseconds. Absent if that does not matter any more.
-     - forgets_skipped: The callee heeds `Copy.replaces`.
-
-    """
-
-    __slots__ = (
-        'writes',
-        'next_place',
-        'restored_for',
-        'forgets_skipped',
-    )
-
-
-    def __init__(self, writes=None, next_place=None, restored_for=None, forgets_skipped=None,):
-        self.writes = writes
-        self.next_place = next_place
-        self.restored_for = restored_for
-        self.forgets_skipped = forgets_skipped
 
 
 class ServerStats(TBase):
     """
-    Counters of a node's server since it started.
+    The counters of a node's Thrift server since the node started.
 
     Attributes:
-     - open: Connections open now.
+     - open: Connections that are open now.
      - opened: Connections accepted.
      - calls: Calls served.
-     - evicted: Connections closed because too many were open in all.
+     - evicted: Connections closed because too many were open in total.
      - evicted_by_address: Connections closed because too many were open from one address.
-     - idle: Connections closed because no call came within the idle timeout.
+     - idle: Connections closed because no call arrived within the idle timeout.
      - malformed: Connections closed because of a malformed message.
      - timed_out: Connections closed because a message took too long.
      - too_large: Connections closed because a message was too large.
@@ -921,27 +493,28 @@ class ServerStats(TBase):
 
 class NodeStats(TBase):
     """
-    What one node holds, for programs that show the store.
+    The state of one node, for status commands and monitoring.
 
     Attributes:
-     - keys: Keys with a value.
-     - primary_keys: Of these, the keys whose primary the node is, if it was asked. Of many keys an estimate.
-     - bytes: Estimated memory for keys and values, in bytes.
-     - replicas
+     - keys: The number of keys on this node that have a value.
+     - primary_keys: How many of these keys have this node as their primary. It is set only on request, and is an
+    estimate if there are many keys.
+     - bytes: The estimated memory for keys and values, in bytes.
+     - replicas: The replication factor.
      - phase
-     - serving: Does the node serve clients?
-     - keys_received: Keys received in the rebalance under way; 0 after it.
-     - placement_id: The node's current placement.
+     - serving: True if the node serves clients.
+     - keys_received: The number of keys received in the current rebalance, or 0 if there is no rebalance.
+     - placement_id: The id of the node's current placement.
      - server
-     - silent: Members that are down and may be running on the other side of a split.
-     - silent_for: How long the first of them has been down, in milliseconds.
-     - superseded: Keys whose primary the node is that lost a value written in a split.
-     - cut_links: Members that do not reply to the node, but to others: it reaches them by way of those.
-     - is_stopped: The node refuses calls, because it does not reach more than half of the members.
-     - stops_on_split: In a split only the side with more than half of the members serves; absent while unknown.
-     - program: The version of the program.
-     - missing: Members that the node waits for, while the network starts again from its disks.
-     - full_disk: Why the node refuses values, if its disk is full.
+     - silent: Members that were declared down but may still run on the other side of a network partition.
+     - silent_for: The longest time for which one of the `silent` members has been down, in milliseconds.
+     - superseded: How many keys of this primary lost a value that was written during a network partition.
+     - cut_links: Members that this node cannot reach directly. It reaches them through other members.
+     - is_stopped: True if the node refuses calls because it cannot reach a majority of the members.
+     - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
+     - program: The version of the node's software.
+     - missing: The members that the node is waiting for while the whole cluster restarts from disk.
+     - full_disk: If the node's disk is full, the reason with which it refuses writes.
 
     """
 
@@ -988,142 +561,14 @@ class NodeStats(TBase):
         self.full_disk = full_disk
 
 
-class Topology(TBase):
-    """
-    Who holds which keys, for clients that call primaries themselves.
-
-    Attributes:
-     - members: The members of the callee's current placement: a key is written at its primary among them.
-     - has_legacy: There are legacy nodes on the ring, which are not among the members: let the callee
-    route every call.
-     - read_members: The members of the placement that reads use, if it is another one: during a
-    rebalance a key is read at its primary among these.
-     - network: The service type, a slash and the network's id, if it has one.
-
-    """
-
-    __slots__ = (
-        'members',
-        'has_legacy',
-        'read_members',
-        'network',
-    )
-
-
-    def __init__(self, members=None, has_legacy=None, read_members=None, network=None,):
-        self.members = members
-        self.has_legacy = has_legacy
-        self.read_members = read_members
-        self.network = network
-
-
-class ListedKey(TBase):
-    """
-    A key that has a value.
-
-    Attributes:
-     - key
-     - bytes: The size of the value.
-     - version
-     - value: The value, if it was asked for.
-     - expires_at: When the value expires, if it does, in milliseconds since 1970 by the clocks of most nodes.
-
-    """
-
-    __slots__ = (
-        'key',
-        'bytes',
-        'version',
-        'value',
-        'expires_at',
-    )
-
-
-    def __init__(self, key=None, bytes=None, version=None, value=None, expires_at=None,):
-        self.key = key
-        self.bytes = bytes
-        self.version = version
-        self.value = value
-        self.expires_at = expires_at
-
-
-class KeyPage(TBase):
-    """
-    Keys in the order of their bytes.
-
-    Attributes:
-     - keys
-     - cursor: The cursor of the next page. Absent in the last one.
-
-    """
-
-    __slots__ = (
-        'keys',
-        'cursor',
-    )
-
-
-    def __init__(self, keys=None, cursor=None,):
-        self.keys = keys
-        self.cursor = cursor
-
-
-class KeyRange(TBase):
-    """
-    The keys with that prefix from `first` on, and before `limit` if there is one.
-
-    Attributes:
-     - prefix
-     - first
-     - limit
-
-    """
-
-    __slots__ = (
-        'prefix',
-        'first',
-        'limit',
-    )
-
-
-    def __init__(self, prefix=None, first=None, limit=None,):
-        self.prefix = prefix
-        self.first = first
-        self.limit = limit
-
-
-class ScannedKeys(TBase):
-    """
-    The keys of a range in some stripes, stripe after stripe. Without `next_page`, the last ones.
-
-    Attributes:
-     - keys
-     - next_page
-     - busy: The callee is busy with clients: scan slowly.
-
-    """
-
-    __slots__ = (
-        'keys',
-        'next_page',
-        'busy',
-    )
-
-
-    def __init__(self, keys=None, next_page=None, busy=None,):
-        self.keys = keys
-        self.next_page = next_page
-        self.busy = busy
-
-
 class HeldCopy(TBase):
     """
-    What a node holds of a key.
+    What one node holds for a key.
 
     Attributes:
-     - version: 0: nothing.
-     - bytes: The size of the value; absent if there is none.
-     - is_finished: May it be read? Not while its write is not finished.
+     - version: The version, or 0 if the node holds nothing for the key.
+     - bytes: The size of the value in bytes. It is absent if there is no value.
+     - is_finished: True if the write is known to be committed, so that the entry may be read.
 
     """
 
@@ -1138,10 +583,625 @@ class HeldCopy(TBase):
         self.version = version
         self.bytes = bytes
         self.is_finished = is_finished
+
+
+class Copy(TBase):
+    """
+    A write that a primary sends to another replica of its key.
+
+    Attributes:
+     - key: Must be set. It is declared optional so that a missing key is not read as the empty key.
+     - value
+     - version
+     - sequence: The position of this write among all writes that the sender coordinates.
+     - id: The id of the write. It is absent if the sender replays an entry whose write it does not know.
+     - existed: True if the key had a value before the write.
+     - is_undo: True if this is a rollback, which restores the value that the key had before the write.
+     - must_keep: True if the replica must keep the write even if it is out of space.
+     - differs: True if this only records that the write's condition was not met. `version` is then the key's
+    unchanged version, which the replica may have already.
+     - expires_at: When the value expires, as in `ReadResult`.
+     - replaces: The version on which the write depends. Any pending write of another primary with a version
+    between `replaces` and `version` was skipped, and never took effect.
+
+    """
+
+    __slots__ = (
+        'key',
+        'value',
+        'version',
+        'sequence',
+        'id',
+        'existed',
+        'is_undo',
+        'must_keep',
+        'differs',
+        'expires_at',
+        'replaces',
+    )
+
+
+    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None,):
+        self.key = key
+        self.value = value
+        self.version = version
+        self.sequence = sequence
+        self.id = id
+        self.existed = existed
+        self.is_undo = is_undo
+        self.must_keep = must_keep
+        self.differs = differs
+        self.expires_at = expires_at
+        self.replaces = replaces
+
+
+class Rejection(TBase):
+    """
+    Says why a replica did not keep one of the writes in a `replicate` call.
+
+    Attributes:
+     - index: The index of the write in the call, counted from 0.
+     - reason
+     - newer: The replica's own version of the key, if the write was rejected for being older than that.
+     - finished: The replica's newer entry, if that is committed and the rejected write had `must_keep`. A node
+    that replays the rejected write spreads this entry instead.
+     - kind: The kind of the refusal, if `newer` is absent.
+     - is_disk_full: True if the space that the replica lacks is on its disk, and false if it is memory.
+
+    """
+
+    __slots__ = (
+        'index',
+        'reason',
+        'newer',
+        'finished',
+        'kind',
+        'is_disk_full',
+    )
+
+
+    def __init__(self, index=None, reason=None, newer=None, finished=None, kind=None, is_disk_full=None,):
+        self.index = index
+        self.reason = reason
+        self.newer = newer
+        self.finished = finished
+        self.kind = kind
+        self.is_disk_full = is_disk_full
+
+
+class ReplicateResult(TBase):
+    """
+    The result of `replicate`.
+
+    Attributes:
+     - placement_id: The id of the replica's current placement.
+     - rejections: The writes that the replica did not keep.
+     - is_fenced: True if the replica kept nothing, because it does not know the sender or considers it gone.
+
+    """
+
+    __slots__ = (
+        'placement_id',
+        'rejections',
+        'is_fenced',
+    )
+
+
+    def __init__(self, placement_id=None, rejections=None, is_fenced=None,):
+        self.placement_id = placement_id
+        self.rejections = rejections
+        self.is_fenced = is_fenced
+
+
+class Saved(TBase):
+    """
+    What a node has saved about itself in its data directory.
+
+    Attributes:
+     - lives: The earlier processes of this node whose keys the directory holds.
+     - placement: The last placement that the node used for reads.
+     - settlement: The sequence number of that placement, as in `RebalanceStatus.settlement`.
+
+    """
+
+    __slots__ = (
+        'lives',
+        'placement',
+        'settlement',
+    )
+
+
+    def __init__(self, lives=None, placement=None, settlement=None,):
+        self.lives = lives
+        self.placement = placement
+        self.settlement = settlement
+
+
+class RebalanceStatus(TBase):
+    """
+    A node's report on its progress in the rebalance.
+
+    Attributes:
+     - sender
+     - placement_id
+     - phase
+     - admitted: True if the sender has been admitted to the store.
+     - read_placement_id: The placement that the sender uses for reads. It is absent until the sender has a history.
+     - placement_ids: All placements in the sender's history, oldest first.
+     - seen_generation: The generation of the receiver, if the sender treats the receiver as a participant.
+     - replicas: The replication factor. It is absent until the sender knows it.
+     - sequence: Grows with each status that the sender makes, so that the receiver can ignore stale ones.
+     - gave_up: True if the receiver is leaving and the sender has stopped waiting for its keys.
+     - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the sender knows the mode.
+     - settlement: The sequence number of the read placement. A later read placement has a larger number.
+     - saved: What the sender has saved, if it has a data directory and has not been admitted yet.
+     - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
+     - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
+    an older node could mistake such a state for the newest one.
+
+    """
+
+    __slots__ = (
+        'sender',
+        'placement_id',
+        'phase',
+        'admitted',
+        'read_placement_id',
+        'placement_ids',
+        'seen_generation',
+        'replicas',
+        'sequence',
+        'gave_up',
+        'stops_on_split',
+        'settlement',
+        'saved',
+        'is_forced',
+        'saved_in_join',
+    )
+
+
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None,):
+        self.sender = sender
+        self.placement_id = placement_id
+        self.phase = phase
+        self.admitted = admitted
+        self.read_placement_id = read_placement_id
+        self.placement_ids = placement_ids
+        self.seen_generation = seen_generation
+        self.replicas = replicas
+        self.sequence = sequence
+        self.gave_up = gave_up
+        self.stops_on_split = stops_on_split
+        self.settlement = settlement
+        self.saved = saved
+        self.is_forced = is_forced
+        self.saved_in_join = saved_in_join
+
+
+class PlacementHistory(TBase):
+    """
+    The placements that an admitted node is using. A joining node adopts them.
+
+    Attributes:
+     - placements: The members of each placement, oldest placement first.
+     - read_placement_id
+     - replicas
+     - stops_on_split
+     - settlement
+     - restored: If the cluster restarted from disk, the saved placement from which it was restored.
+     - restored_settlement: The sequence number of that placement, or 0 if the restore was forced without needed members.
+     - restored_at: The generation of the process that began the restore, which doubles as a timestamp.
+
+    """
+
+    __slots__ = (
+        'placements',
+        'read_placement_id',
+        'replicas',
+        'stops_on_split',
+        'settlement',
+        'restored',
+        'restored_settlement',
+        'restored_at',
+    )
+
+
+    def __init__(self, placements=None, read_placement_id=None, replicas=None, stops_on_split=None, settlement=None, restored=None, restored_settlement=None, restored_at=None,):
+        self.placements = placements
+        self.read_placement_id = read_placement_id
+        self.replicas = replicas
+        self.stops_on_split = stops_on_split
+        self.settlement = settlement
+        self.restored = restored
+        self.restored_settlement = restored_settlement
+        self.restored_at = restored_at
+
+
+class StatusReply(TBase):
+    """
+    The reply to `rebalance_status`: the node's own status, and its history if that was requested.
+
+    Attributes:
+     - status
+     - history
+
+    """
+
+    __slots__ = (
+        'status',
+        'history',
+    )
+
+
+    def __init__(self, status=None, history=None,):
+        self.status = status
+        self.history = history
+
+
+class KeyValue(TBase):
+    """
+    A key with its value. A key without a value is a tombstone.
+
+    Attributes:
+     - key: Must be set. It is declared optional so that a missing key is not read as the empty key.
+     - value
+     - version
+     - expires_at: When the value expires, as in `ReadResult`.
+
+    """
+
+    __slots__ = (
+        'key',
+        'value',
+        'version',
+        'expires_at',
+    )
+
+
+    def __init__(self, key=None, value=None, version=None, expires_at=None,):
+        self.key = key
+        self.value = value
+        self.version = version
+        self.expires_at = expires_at
+
+
+class Pull(TBase):
+    """
+    A request, during a rebalance, for a page of the keys that the puller replicates.
+
+    Attributes:
+     - puller
+     - placement_id
+     - read_placement_id: The placement whose keys the puller holds already, if there is one.
+     - down: The processes that the puller considers down.
+     - cursor
+     - digests: One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
+    digests are sent, the page ends at the end of the stripe.
+
+    """
+
+    __slots__ = (
+        'puller',
+        'placement_id',
+        'read_placement_id',
+        'down',
+        'cursor',
+        'digests',
+    )
+
+
+    def __init__(self, puller=None, placement_id=None, read_placement_id=None, down=None, cursor=None, digests=None,):
+        self.puller = puller
+        self.placement_id = placement_id
+        self.read_placement_id = read_placement_id
+        self.down = down
+        self.cursor = cursor
+        self.digests = digests
+
+
+class Page(TBase):
+    """
+    One page of the keys that the puller replicates.
+
+    Attributes:
+     - pairs
+     - next_page: The cursor for the next page. It is absent in the last page.
+     - busy: True if the source is busy with clients. The puller should pause between pages.
+     - same: The buckets of the stripe that were left out because their digests match.
+
+    """
+
+    __slots__ = (
+        'pairs',
+        'next_page',
+        'busy',
+        'same',
+    )
+
+
+    def __init__(self, pairs=None, next_page=None, busy=None, same=None,):
+        self.pairs = pairs
+        self.next_page = next_page
+        self.busy = busy
+        self.same = same
+
+
+class RecentWrite(TBase):
+    """
+    The cached result of a recent write, with which a replica answers retries of that write.
+
+    Attributes:
+     - id: The id of the write. Its `age` says how long ago the result became known.
+     - point: The point of the key on the ring: the first four bytes of the key's MD5.
+     - version: This field and the next two are as in `WriteResult`.
+     - existed
+     - differs
+     - is_undone: True if the write was rolled back.
+     - is_from_disk: True if the source read this result from disk while the cluster restarts. The write has taken
+    effect only if its key still has this version once the puller has copied all keys.
+
+    """
+
+    __slots__ = (
+        'id',
+        'point',
+        'version',
+        'existed',
+        'differs',
+        'is_undone',
+        'is_from_disk',
+    )
+
+
+    def __init__(self, id=None, point=None, version=None, existed=None, differs=None, is_undone=None, is_from_disk=None,):
+        self.id = id
+        self.point = point
+        self.version = version
+        self.existed = existed
+        self.differs = differs
+        self.is_undone = is_undone
+        self.is_from_disk = is_from_disk
+
+
+class RecentWrites(TBase):
+    """
+    One page of cached results for the keys that the puller replicates.
+
+    Attributes:
+     - writes
+     - next_place: Where the next page starts. It is absent in the last page.
+     - restored_for: How many milliseconds ago the cluster restarted from disk. The results of writes that began
+    earlier may be lost. It is absent once no such write can still be retried.
+     - forgets_skipped: True if the source honours `Copy.replaces`, and so forgets the results of skipped writes.
+
+    """
+
+    __slots__ = (
+        'writes',
+        'next_place',
+        'restored_for',
+        'forgets_skipped',
+    )
+
+
+    def __init__(self, writes=None, next_place=None, restored_for=None, forgets_skipped=None,):
+        self.writes = writes
+        self.next_place = next_place
+        self.restored_for = restored_for
+        self.forgets_skipped = forgets_skipped
+
+
+class Seat(TBase):
+    """
+    A voting member of a cluster that runs with `--on-split stop`.
+
+    Attributes:
+     - voter: A random id, which belongs to the data directory if `is_durable`, and else to the process.
+     - node
+     - is_durable
+     - is_leaving: True if the member is leaving. It still votes, but is not in the placement.
+
+    """
+
+    __slots__ = (
+        'voter',
+        'node',
+        'is_durable',
+        'is_leaving',
+    )
+
+
+    def __init__(self, voter=None, node=None, is_durable=None, is_leaving=None,):
+        self.voter = voter
+        self.node = node
+        self.is_durable = is_durable
+        self.is_leaving = is_leaving
+
+
+class Stamp(TBase):
+    """
+    The id of a configuration. Ids are ordered field by field, with `founder` compared as unsigned.
+
+    Attributes:
+     - era
+     - epoch
+     - founder
+
+    """
+
+    __slots__ = (
+        'era',
+        'epoch',
+        'founder',
+    )
+
+
+    def __init__(self, era=None, epoch=None, founder=None,):
+        self.era = era
+        self.epoch = epoch
+        self.founder = founder
+
+
+class Configuration(TBase):
+    """
+    The voting members of one epoch, which choose the next configuration by Paxos. If `seats` is empty,
+    the cluster runs without consensus and its placements follow gossip.
+
+    Attributes:
+     - stamp
+     - seats
+     - absent: Members that were removed since the store last settled. They may return with keys.
+
+    """
+
+    __slots__ = (
+        'stamp',
+        'seats',
+        'absent',
+    )
+
+
+    def __init__(self, stamp=None, seats=None, absent=None,):
+        self.stamp = stamp
+        self.seats = seats
+        self.absent = absent
+
+
+class Ballot(TBase):
+    """
+    A Paxos ballot, which orders the attempts to choose a configuration.
+
+    Attributes:
+     - round
+     - voter
+
+    """
+
+    __slots__ = (
+        'round',
+        'voter',
+    )
+
+
+    def __init__(self, round=None, voter=None,):
+        self.round = round
+        self.voter = voter
+
+
+class Vote(TBase):
+    """
+    A member's state as a Paxos acceptor for the next configuration.
+
+    Attributes:
+     - promised
+     - accepted_in
+     - accepted
+
+    """
+
+    __slots__ = (
+        'promised',
+        'accepted_in',
+        'accepted',
+    )
+
+
+    def __init__(self, promised=None, accepted_in=None, accepted=None,):
+        self.promised = promised
+        self.accepted_in = accepted_in
+        self.accepted = accepted
+
+
+class Report(TBase):
+    """
+    A node's whole state in the consensus. Fields from 7 on refer to the configuration in `stamp`.
+
+    Attributes:
+     - network: The name of the sender's cluster.
+     - sender: The sender as the voting member that it is, or asks to become.
+     - gossip_generation: The generation of the sender's record in the gossiped membership.
+     - is_goodbye: True if the sender's process is exiting.
+     - stamp
+     - configuration: The configuration itself. It is left out if the receiver is known to have it.
+     - vote
+     - vote_counts: True once the sender's leases to all members that the accepted configuration removes have expired.
+     - unheard: The voters with which the sender has had no contact for a long time.
+     - exited: Processes that have exited, and whose votes are on disk, so that they may return.
+     - lost: Processes that have exited and whose votes are lost for good.
+     - declared: Members that an operator has declared gone.
+     - served: While placements follow gossip, the last placement in which the sender served.
+     - grants: In a reply, true if the sender grants the caller a lease for two seconds from the start of the call.
+
+    """
+
+    __slots__ = (
+        'network',
+        'sender',
+        'gossip_generation',
+        'is_goodbye',
+        'stamp',
+        'configuration',
+        'vote',
+        'vote_counts',
+        'unheard',
+        'exited',
+        'lost',
+        'declared',
+        'served',
+        'grants',
+    )
+
+
+    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None,):
+        self.network = network
+        self.sender = sender
+        self.gossip_generation = gossip_generation
+        self.is_goodbye = is_goodbye
+        self.stamp = stamp
+        self.configuration = configuration
+        self.vote = vote
+        self.vote_counts = vote_counts
+        self.unheard = unheard
+        self.exited = exited
+        self.lost = lost
+        self.declared = declared
+        self.served = served
+        self.grants = grants
+
+
+class Promises(TBase):
+    """
+    The contents of the file `promises` in a data directory.
+
+    Attributes:
+     - network
+     - voter
+     - generation
+     - configuration
+     - vote
+
+    """
+
+    __slots__ = (
+        'network',
+        'voter',
+        'generation',
+        'configuration',
+        'vote',
+    )
+
+
+    def __init__(self, network=None, voter=None, generation=None, configuration=None, vote=None,):
+        self.network = network
+        self.voter = voter
+        self.generation = generation
+        self.configuration = configuration
+        self.vote = vote
 all_structs.append(Refused)
 Refused.thrift_spec = (
     None,  # 0
     (1, TType.STRING, 'reason', 'UTF8', None, ),  # 1
+    (2, TType.I32, 'kind', None, None, ),  # 2
 )
 all_structs.append(ReadResult)
 ReadResult.thrift_spec = (
@@ -1149,14 +1209,6 @@ ReadResult.thrift_spec = (
     (1, TType.STRING, 'value', 'BINARY', None, ),  # 1
     (2, TType.I64, 'version', None, None, ),  # 2
     (3, TType.I64, 'expires_at', None, None, ),  # 3
-)
-all_structs.append(KeyValue)
-KeyValue.thrift_spec = (
-    None,  # 0
-    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
-    (2, TType.STRING, 'value', 'BINARY', None, ),  # 2
-    (3, TType.I64, 'version', None, None, ),  # 3
-    (4, TType.I64, 'expires_at', None, None, ),  # 4
 )
 all_structs.append(WriteId)
 WriteId.thrift_spec = (
@@ -1184,12 +1236,120 @@ WriteResult.thrift_spec = (
     (2, TType.BOOL, 'existed', None, None, ),  # 2
     (3, TType.STRING, 'refused', 'UTF8', None, ),  # 3
     (4, TType.BOOL, 'differs', None, None, ),  # 4
+    (5, TType.I32, 'refusal_kind', None, None, ),  # 5
+)
+all_structs.append(ListedKey)
+ListedKey.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'bytes', None, None, ),  # 2
+    (3, TType.I64, 'version', None, None, ),  # 3
+    (4, TType.STRING, 'value', 'BINARY', None, ),  # 4
+    (5, TType.I64, 'expires_at', None, None, ),  # 5
+)
+all_structs.append(KeyPage)
+KeyPage.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
+    (2, TType.STRING, 'cursor', 'BINARY', None, ),  # 2
+)
+all_structs.append(NodeId)
+NodeId.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'location', [thrifty_p2p.gen.locator.ttypes.Location, None], None, ),  # 1
+    (2, TType.I64, 'generation', None, None, ),  # 2
+    (3, TType.I32, 'zone', None, None, ),  # 3
+)
+all_structs.append(Topology)
+Topology.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'members', (TType.STRUCT, [NodeId, None], False), None, ),  # 1
+    (2, TType.BOOL, 'has_legacy', None, None, ),  # 2
+    (3, TType.LIST, 'read_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 3
+    (4, TType.STRING, 'network', 'UTF8', None, ),  # 4
 )
 all_structs.append(PrimaryReply)
 PrimaryReply.thrift_spec = (
     None,  # 0
     (1, TType.LIST, 'results', (TType.STRUCT, [WriteResult, None], False), None, ),  # 1
     (2, TType.I64, 'clock', None, None, ),  # 2
+)
+all_structs.append(Cursor)
+Cursor.thrift_spec = (
+    None,  # 0
+    (1, TType.I32, 'stripe', None, None, ),  # 1
+    (2, TType.STRING, 'after', 'BINARY', None, ),  # 2
+)
+all_structs.append(KeyRange)
+KeyRange.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'prefix', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'first', 'BINARY', None, ),  # 2
+    (3, TType.STRING, 'limit', 'BINARY', None, ),  # 3
+)
+all_structs.append(ScannedKeys)
+ScannedKeys.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
+    (2, TType.STRUCT, 'next_page', [Cursor, None], None, ),  # 2
+    (3, TType.BOOL, 'busy', None, None, ),  # 3
+)
+all_structs.append(ServerStats)
+ServerStats.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'open', None, None, ),  # 1
+    (2, TType.I64, 'opened', None, None, ),  # 2
+    (3, TType.I64, 'calls', None, None, ),  # 3
+    (4, TType.I64, 'evicted', None, None, ),  # 4
+    (5, TType.I64, 'evicted_by_address', None, None, ),  # 5
+    (6, TType.I64, 'idle', None, None, ),  # 6
+    (7, TType.I64, 'malformed', None, None, ),  # 7
+    (8, TType.I64, 'timed_out', None, None, ),  # 8
+    (9, TType.I64, 'too_large', None, None, ),  # 9
+    (10, TType.I64, 'exceptions', None, None, ),  # 10
+    (11, TType.I64, 'no_thread', None, None, ),  # 11
+    (12, TType.I64, 'failed_accepts', None, None, ),  # 12
+)
+all_structs.append(NodeStats)
+NodeStats.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'keys', None, None, ),  # 1
+    (2, TType.I64, 'primary_keys', None, None, ),  # 2
+    (3, TType.I64, 'bytes', None, None, ),  # 3
+    (4, TType.I32, 'replicas', None, None, ),  # 4
+    (5, TType.I32, 'phase', None, None, ),  # 5
+    (6, TType.BOOL, 'serving', None, None, ),  # 6
+    (7, TType.I64, 'keys_received', None, None, ),  # 7
+    (8, TType.I64, 'placement_id', None, None, ),  # 8
+    (9, TType.STRUCT, 'server', [ServerStats, None], None, ),  # 9
+    (10, TType.LIST, 'silent', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 10
+    (11, TType.I64, 'silent_for', None, None, ),  # 11
+    (12, TType.I64, 'superseded', None, None, ),  # 12
+    (13, TType.LIST, 'cut_links', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 13
+    (14, TType.BOOL, 'is_stopped', None, None, ),  # 14
+    (15, TType.BOOL, 'stops_on_split', None, None, ),  # 15
+    (16, TType.STRING, 'program', 'UTF8', None, ),  # 16
+    (17, TType.LIST, 'missing', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 17
+    None,  # 18
+    None,  # 19
+    None,  # 20
+    None,  # 21
+    None,  # 22
+    None,  # 23
+    None,  # 24
+    None,  # 25
+    None,  # 26
+    None,  # 27
+    None,  # 28
+    None,  # 29
+    (30, TType.STRING, 'full_disk', 'UTF8', None, ),  # 30
+)
+all_structs.append(HeldCopy)
+HeldCopy.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'version', None, None, ),  # 1
+    (2, TType.I64, 'bytes', None, None, ),  # 2
+    (3, TType.BOOL, 'is_finished', None, None, ),  # 3
 )
 all_structs.append(Copy)
 Copy.thrift_spec = (
@@ -1213,6 +1373,8 @@ Rejection.thrift_spec = (
     (2, TType.STRING, 'reason', 'UTF8', None, ),  # 2
     (3, TType.I64, 'newer', None, None, ),  # 3
     (4, TType.STRUCT, 'finished', [ReadResult, None], None, ),  # 4
+    (5, TType.I32, 'kind', None, None, ),  # 5
+    (6, TType.BOOL, 'is_disk_full', None, None, ),  # 6
 )
 all_structs.append(ReplicateResult)
 ReplicateResult.thrift_spec = (
@@ -1220,13 +1382,6 @@ ReplicateResult.thrift_spec = (
     (1, TType.I64, 'placement_id', None, None, ),  # 1
     (2, TType.LIST, 'rejections', (TType.STRUCT, [Rejection, None], False), None, ),  # 2
     (3, TType.BOOL, 'is_fenced', None, None, ),  # 3
-)
-all_structs.append(NodeId)
-NodeId.thrift_spec = (
-    None,  # 0
-    (1, TType.STRUCT, 'location', [thrifty_p2p.gen.locator.ttypes.Location, None], None, ),  # 1
-    (2, TType.I64, 'generation', None, None, ),  # 2
-    (3, TType.I32, 'zone', None, None, ),  # 3
 )
 all_structs.append(Saved)
 Saved.thrift_spec = (
@@ -1271,6 +1426,51 @@ StatusReply.thrift_spec = (
     None,  # 0
     (1, TType.STRUCT, 'status', [RebalanceStatus, None], None, ),  # 1
     (2, TType.STRUCT, 'history', [PlacementHistory, None], None, ),  # 2
+)
+all_structs.append(KeyValue)
+KeyValue.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'value', 'BINARY', None, ),  # 2
+    (3, TType.I64, 'version', None, None, ),  # 3
+    (4, TType.I64, 'expires_at', None, None, ),  # 4
+)
+all_structs.append(Pull)
+Pull.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'puller', [NodeId, None], None, ),  # 1
+    (2, TType.I64, 'placement_id', None, None, ),  # 2
+    (3, TType.I64, 'read_placement_id', None, None, ),  # 3
+    (4, TType.LIST, 'down', (TType.STRUCT, [NodeId, None], False), None, ),  # 4
+    (5, TType.STRUCT, 'cursor', [Cursor, None], None, ),  # 5
+    (6, TType.LIST, 'digests', (TType.I64, None, False), None, ),  # 6
+)
+all_structs.append(Page)
+Page.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'pairs', (TType.STRUCT, [KeyValue, None], False), None, ),  # 1
+    (2, TType.STRUCT, 'next_page', [Cursor, None], None, ),  # 2
+    (3, TType.BOOL, 'busy', None, None, ),  # 3
+    (4, TType.LIST, 'same', (TType.I32, None, False), None, ),  # 4
+)
+all_structs.append(RecentWrite)
+RecentWrite.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'id', [WriteId, None], None, ),  # 1
+    (2, TType.I32, 'point', None, None, ),  # 2
+    (3, TType.I64, 'version', None, None, ),  # 3
+    (4, TType.BOOL, 'existed', None, None, ),  # 4
+    (5, TType.BOOL, 'differs', None, None, ),  # 5
+    (6, TType.BOOL, 'is_undone', None, None, ),  # 6
+    (7, TType.BOOL, 'is_from_disk', None, None, ),  # 7
+)
+all_structs.append(RecentWrites)
+RecentWrites.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'writes', (TType.STRUCT, [RecentWrite, None], False), None, ),  # 1
+    (2, TType.I64, 'next_place', None, None, ),  # 2
+    (3, TType.I64, 'restored_for', None, None, ),  # 3
+    (4, TType.BOOL, 'forgets_skipped', None, None, ),  # 4
 )
 all_structs.append(Seat)
 Seat.thrift_spec = (
@@ -1333,143 +1533,6 @@ Promises.thrift_spec = (
     (3, TType.I64, 'generation', None, None, ),  # 3
     (4, TType.STRUCT, 'configuration', [Configuration, None], None, ),  # 4
     (5, TType.STRUCT, 'vote', [Vote, None], None, ),  # 5
-)
-all_structs.append(Cursor)
-Cursor.thrift_spec = (
-    None,  # 0
-    (1, TType.I32, 'stripe', None, None, ),  # 1
-    (2, TType.STRING, 'after', 'BINARY', None, ),  # 2
-)
-all_structs.append(Pull)
-Pull.thrift_spec = (
-    None,  # 0
-    (1, TType.STRUCT, 'puller', [NodeId, None], None, ),  # 1
-    (2, TType.I64, 'placement_id', None, None, ),  # 2
-    (3, TType.I64, 'read_placement_id', None, None, ),  # 3
-    (4, TType.LIST, 'down', (TType.STRUCT, [NodeId, None], False), None, ),  # 4
-    (5, TType.STRUCT, 'cursor', [Cursor, None], None, ),  # 5
-    (6, TType.LIST, 'digests', (TType.I64, None, False), None, ),  # 6
-)
-all_structs.append(Page)
-Page.thrift_spec = (
-    None,  # 0
-    (1, TType.LIST, 'pairs', (TType.STRUCT, [KeyValue, None], False), None, ),  # 1
-    (2, TType.STRUCT, 'next_page', [Cursor, None], None, ),  # 2
-    (3, TType.BOOL, 'busy', None, None, ),  # 3
-    (4, TType.LIST, 'same', (TType.I32, None, False), None, ),  # 4
-)
-all_structs.append(RecentWrite)
-RecentWrite.thrift_spec = (
-    None,  # 0
-    (1, TType.STRUCT, 'id', [WriteId, None], None, ),  # 1
-    (2, TType.I32, 'point', None, None, ),  # 2
-    (3, TType.I64, 'version', None, None, ),  # 3
-    (4, TType.BOOL, 'existed', None, None, ),  # 4
-    (5, TType.BOOL, 'differs', None, None, ),  # 5
-    (6, TType.BOOL, 'is_undone', None, None, ),  # 6
-    (7, TType.BOOL, 'is_from_disk', None, None, ),  # 7
-)
-all_structs.append(RecentWrites)
-RecentWrites.thrift_spec = (
-    None,  # 0
-    (1, TType.LIST, 'writes', (TType.STRUCT, [RecentWrite, None], False), None, ),  # 1
-    (2, TType.I64, 'next_place', None, None, ),  # 2
-    (3, TType.I64, 'restored_for', None, None, ),  # 3
-    (4, TType.BOOL, 'forgets_skipped', None, None, ),  # 4
-)
-all_structs.append(ServerStats)
-ServerStats.thrift_spec = (
-    None,  # 0
-    (1, TType.I64, 'open', None, None, ),  # 1
-    (2, TType.I64, 'opened', None, None, ),  # 2
-    (3, TType.I64, 'calls', None, None, ),  # 3
-    (4, TType.I64, 'evicted', None, None, ),  # 4
-    (5, TType.I64, 'evicted_by_address', None, None, ),  # 5
-    (6, TType.I64, 'idle', None, None, ),  # 6
-    (7, TType.I64, 'malformed', None, None, ),  # 7
-    (8, TType.I64, 'timed_out', None, None, ),  # 8
-    (9, TType.I64, 'too_large', None, None, ),  # 9
-    (10, TType.I64, 'exceptions', None, None, ),  # 10
-    (11, TType.I64, 'no_thread', None, None, ),  # 11
-    (12, TType.I64, 'failed_accepts', None, None, ),  # 12
-)
-all_structs.append(NodeStats)
-NodeStats.thrift_spec = (
-    None,  # 0
-    (1, TType.I64, 'keys', None, None, ),  # 1
-    (2, TType.I64, 'primary_keys', None, None, ),  # 2
-    (3, TType.I64, 'bytes', None, None, ),  # 3
-    (4, TType.I32, 'replicas', None, None, ),  # 4
-    (5, TType.I32, 'phase', None, None, ),  # 5
-    (6, TType.BOOL, 'serving', None, None, ),  # 6
-    (7, TType.I64, 'keys_received', None, None, ),  # 7
-    (8, TType.I64, 'placement_id', None, None, ),  # 8
-    (9, TType.STRUCT, 'server', [ServerStats, None], None, ),  # 9
-    (10, TType.LIST, 'silent', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 10
-    (11, TType.I64, 'silent_for', None, None, ),  # 11
-    (12, TType.I64, 'superseded', None, None, ),  # 12
-    (13, TType.LIST, 'cut_links', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 13
-    (14, TType.BOOL, 'is_stopped', None, None, ),  # 14
-    (15, TType.BOOL, 'stops_on_split', None, None, ),  # 15
-    (16, TType.STRING, 'program', 'UTF8', None, ),  # 16
-    (17, TType.LIST, 'missing', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 17
-    None,  # 18
-    None,  # 19
-    None,  # 20
-    None,  # 21
-    None,  # 22
-    None,  # 23
-    None,  # 24
-    None,  # 25
-    None,  # 26
-    None,  # 27
-    None,  # 28
-    None,  # 29
-    (30, TType.STRING, 'full_disk', 'UTF8', None, ),  # 30
-)
-all_structs.append(Topology)
-Topology.thrift_spec = (
-    None,  # 0
-    (1, TType.LIST, 'members', (TType.STRUCT, [NodeId, None], False), None, ),  # 1
-    (2, TType.BOOL, 'has_legacy', None, None, ),  # 2
-    (3, TType.LIST, 'read_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 3
-    (4, TType.STRING, 'network', 'UTF8', None, ),  # 4
-)
-all_structs.append(ListedKey)
-ListedKey.thrift_spec = (
-    None,  # 0
-    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
-    (2, TType.I64, 'bytes', None, None, ),  # 2
-    (3, TType.I64, 'version', None, None, ),  # 3
-    (4, TType.STRING, 'value', 'BINARY', None, ),  # 4
-    (5, TType.I64, 'expires_at', None, None, ),  # 5
-)
-all_structs.append(KeyPage)
-KeyPage.thrift_spec = (
-    None,  # 0
-    (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
-    (2, TType.STRING, 'cursor', 'BINARY', None, ),  # 2
-)
-all_structs.append(KeyRange)
-KeyRange.thrift_spec = (
-    None,  # 0
-    (1, TType.STRING, 'prefix', 'BINARY', None, ),  # 1
-    (2, TType.STRING, 'first', 'BINARY', None, ),  # 2
-    (3, TType.STRING, 'limit', 'BINARY', None, ),  # 3
-)
-all_structs.append(ScannedKeys)
-ScannedKeys.thrift_spec = (
-    None,  # 0
-    (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
-    (2, TType.STRUCT, 'next_page', [Cursor, None], None, ),  # 2
-    (3, TType.BOOL, 'busy', None, None, ),  # 3
-)
-all_structs.append(HeldCopy)
-HeldCopy.thrift_spec = (
-    None,  # 0
-    (1, TType.I64, 'version', None, None, ),  # 1
-    (2, TType.I64, 'bytes', None, None, ),  # 2
-    (3, TType.BOOL, 'is_finished', None, None, ),  # 3
 )
 fix_spec(all_structs)
 del all_structs

@@ -1,0 +1,198 @@
+//! Why a store refused a call: a [`RefusalKind`] for programs, and a reason for people.
+
+use std::borrow::Cow;
+
+use crate::diststore as wire;
+
+// Version 0.1.0 has no kinds. Its nodes and clients tell refusals apart by the three fragments below, so the
+// reasons that we send must keep them. `RefusalKind::from_old_reason` is the only code that matches on them.
+
+/// Part of every reason that leaves the outcome of a write unknown.
+pub(crate) const MAY_HAVE_TAKEN_EFFECT: &str = "may have taken effect";
+
+/// Part of the reason for a write whose replicas did not reply before its deadline.
+pub(crate) const NOT_IN_TIME: &str = "could not be reached in time";
+
+/// Part of the reason for a write that was refused because a disk is full.
+pub const IS_FULL: &str = "is full: writes are refused";
+
+/// The kind of a refusal, which tells a caller what happened to its write and what to do next.
+///
+/// [`OutcomeUnknown`](RefusalKind::OutcomeUnknown) is the only kind after which a write may have taken
+/// effect. Every other kind, including those of later versions, means that it has not and never will.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RefusalKind {
+    /// The node stopped waiting for the write, which may or may not have taken effect. Read the key before
+    /// repeating a write that must not be applied twice.
+    OutcomeUnknown,
+    /// The node cannot serve the call at the moment. Try again later, or at another node.
+    Unavailable,
+    /// A key, a value or the whole call is larger than the node accepts.
+    OverLimit,
+    /// A replica has run out of memory or disk space.
+    OutOfSpace,
+    /// This cluster does not support the operation, for example because it has legacy nodes.
+    Unsupported,
+    /// The call is malformed, or an argument is out of range.
+    Invalid,
+    /// The write was rolled back, for example because it raced with another write. A new write may succeed.
+    Aborted,
+    /// The node did not send a kind, or sent one that this version does not know.
+    Other,
+}
+
+/// The number on the wire for each kind. `Other` has none.
+const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 7] = [
+    (
+        RefusalKind::OutcomeUnknown,
+        wire::RefusalKind::OUTCOME_UNKNOWN,
+    ),
+    (RefusalKind::Unavailable, wire::RefusalKind::UNAVAILABLE),
+    (RefusalKind::OverLimit, wire::RefusalKind::OVER_LIMIT),
+    (RefusalKind::OutOfSpace, wire::RefusalKind::OUT_OF_SPACE),
+    (RefusalKind::Unsupported, wire::RefusalKind::UNSUPPORTED),
+    (RefusalKind::Invalid, wire::RefusalKind::INVALID),
+    (RefusalKind::Aborted, wire::RefusalKind::ABORTED),
+];
+
+impl RefusalKind {
+    /// Returns a refusal of this kind with the given reason.
+    pub fn because(self, reason: impl Into<Cow<'static, str>>) -> StoreError {
+        StoreError {
+            kind: self,
+            reason: reason.into(),
+            is_disk_full: false,
+        }
+    }
+
+    /// Decodes the kind that a peer sent. The reason is consulted only if the peer sent no kind.
+    pub(crate) fn from_wire(kind: Option<wire::RefusalKind>, reason: &str) -> RefusalKind {
+        let Some(kind) = kind else {
+            return RefusalKind::from_old_reason(reason);
+        };
+        let known = WIRE_KINDS.iter().find(|(_, on_wire)| *on_wire == kind);
+        known.map_or(RefusalKind::Other, |(kind, _)| *kind)
+    }
+
+    /// Encodes this kind for a peer.
+    pub(crate) fn to_wire(self) -> Option<wire::RefusalKind> {
+        let known = WIRE_KINDS.iter().find(|(kind, _)| *kind == self);
+        known.map(|(_, on_wire)| *on_wire)
+    }
+
+    /// Classifies a refusal that came from, or passed through, a node of version 0.1.0.
+    fn from_old_reason(reason: &str) -> RefusalKind {
+        // The reason for an unknown outcome also contains `NOT_IN_TIME`, so it must be tested first.
+        if reason.contains(MAY_HAVE_TAKEN_EFFECT) {
+            RefusalKind::OutcomeUnknown
+        } else if reason.contains(NOT_IN_TIME) {
+            RefusalKind::Unavailable
+        } else if reason.contains(IS_FULL) {
+            RefusalKind::OutOfSpace
+        } else {
+            RefusalKind::Other
+        }
+    }
+}
+
+/// A store's refusal of a call or of one write. [`RefusalKind::because`] makes one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct StoreError {
+    kind: RefusalKind,
+    reason: Cow<'static, str>,
+    /// Distinguishes a full disk from full memory, which have the same kind.
+    is_disk_full: bool,
+}
+
+impl StoreError {
+    /// Returns the kind of this refusal.
+    pub fn kind(&self) -> RefusalKind {
+        self.kind
+    }
+
+    /// Returns the explanation for people. Its wording may change between versions.
+    pub fn reason(&self) -> &str {
+        &self.reason
+    }
+
+    /// Returns true if the write may have taken effect in spite of this error.
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.kind == RefusalKind::OutcomeUnknown
+    }
+
+    /// Returns the refusal of a write for which a disk has no room.
+    pub(crate) fn disk_full(reason: String) -> StoreError {
+        StoreError {
+            is_disk_full: true,
+            ..RefusalKind::OutOfSpace.because(reason)
+        }
+    }
+
+    /// Returns true if the write was refused because a disk is full.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.is_disk_full
+    }
+
+    /// Decodes a refusal from the two fields in which it travels.
+    pub(crate) fn from_wire(kind: Option<wire::RefusalKind>, reason: String) -> StoreError {
+        RefusalKind::from_wire(kind, &reason).because(reason)
+    }
+}
+
+/// Keeps only the reason, for the functions that report their errors as text.
+impl From<StoreError> for String {
+    fn from(error: StoreError) -> String {
+        error.reason.into_owned()
+    }
+}
+
+/// Makes the `Refused` exception of the Thrift interface.
+impl From<StoreError> for thrift::Error {
+    fn from(error: StoreError) -> thrift::Error {
+        let refused = wire::Refused {
+            kind: error.kind.to_wire(),
+            reason: Some(error.into()),
+        };
+        refused.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_the_interface_survives_the_wire() {
+        for on_wire in wire::RefusalKind::ENUM_VALUES {
+            let kind = RefusalKind::from_wire(Some(*on_wire), "");
+            assert_eq!(kind.to_wire(), Some(*on_wire));
+        }
+    }
+
+    #[test]
+    fn the_reason_is_ignored_when_the_peer_sends_a_kind() {
+        let reason = "the disk of /data/may have taken effect is full: writes are refused";
+        let full = RefusalKind::from_wire(Some(wire::RefusalKind::OUT_OF_SPACE), reason);
+        assert_eq!(full, RefusalKind::OutOfSpace);
+        let future = RefusalKind::from_wire(Some(wire::RefusalKind(99)), reason);
+        assert_eq!(future, RefusalKind::Other);
+    }
+
+    #[test]
+    fn the_reasons_of_released_nodes_are_classified() {
+        let kind_of = |reason| RefusalKind::from_wire(None, reason);
+        let unknown = "the primary and all owners of the key could not be reached in time; the write may \
+                       have taken effect";
+        assert_eq!(kind_of(unknown), RefusalKind::OutcomeUnknown);
+        let undone = "the owners of the key could not be reached in time; the write was undone";
+        assert_eq!(kind_of(undone), RefusalKind::Unavailable);
+        let full = "the disk of /data is full: writes are refused until there is room (3 MiB more)";
+        assert_eq!(kind_of(full), RefusalKind::OutOfSpace);
+        assert_eq!(
+            kind_of("an earlier attempt was given up"),
+            RefusalKind::Other
+        );
+    }
+}
