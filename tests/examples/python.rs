@@ -238,6 +238,25 @@ fn the_package_goes_on_or_tells_why_when_nodes_fail() {
 }
 
 #[test]
+fn the_errors_of_the_package_say_whether_a_write_may_have_taken_effect() {
+    package_passes("test_errors");
+}
+
+#[test]
+fn a_python_program_written_against_a2023ba_still_works() {
+    let Some((python, stubs)) = python() else {
+        return;
+    };
+    let node = NodeProcess::start("storeserver", &["--bootstrap", "--advertise=127.0.0.1"]);
+    let program = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/data/released/api_a2023ba.py"
+    );
+    let printed = printed(&python, &stubs, &[program, node.at()]);
+    assert_eq!(printed, "the Python program of a2023ba passes");
+}
+
+#[test]
 fn the_package_spreads_work() {
     package_passes("test_work");
 }

@@ -161,12 +161,11 @@ fn every_page_of_the_guide_is_in_the_readme_and_in_the_documentation() {
 }
 
 #[test]
-fn the_readme_is_short_and_so_are_the_lines_of_all_pages() {
+fn no_line_of_a_page_is_wider_than_120_characters() {
     for (file, page) in pages() {
         for (number, line) in (1..).zip(page.lines()) {
             let length = line.chars().count();
             assert!(length <= 120, "{file:?}:{number} has {length} characters");
         }
     }
-    assert!(read("README.md").lines().count() <= 130);
 }

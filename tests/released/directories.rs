@@ -1,9 +1,8 @@
-//! Do the data directories of a release open, with all their keys?
+//! Tests that the data directories of each release open with all their keys.
 //!
-//! `659c03a.tar.xz` was written by the programs of that commit. `one`, `two` and `three` are of nodes
-//! with zones that were killed at once. Those in `plain` were stopped in order, `one` last. Each
-//! `expected.tsv` is a dump from just before. The directories name fixed ports, so the nodes run in a
-//! network namespace.
+//! Each archive was written by the commands of the commit that it is named after, and has an
+//! `expected.tsv` for each cluster: a dump taken just before the nodes stopped. The directories name fixed
+//! ports, so the nodes run in a network namespace.
 
 use std::fs;
 use std::process::Command;
@@ -13,23 +12,47 @@ use crate::common::namespace::Namespace;
 use crate::common::stores::SETTLE_TIMEOUT;
 use crate::common::{NodeProcess, eventually};
 
-const ARCHIVE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/data/released/659c03a.tar.xz"
-);
+/// The data directories that a release left behind.
+struct Release {
+    commit: &'static str,
+    /// When the last node stopped, in seconds since 1970.
+    stopped_at: i64,
+    /// The path of each cluster in the archive, and its nodes.
+    clusters: &'static [(&'static str, &'static [Node])],
+}
 
-/// When the last node ended, in seconds since 1970.
-const ENDED_AT: i64 = 1_797_720_060;
-
-/// A node: its directory, and its options.
+/// The directory of a node, and its options.
 type Node = (&'static str, &'static str);
 
+const RELEASES: [Release; 2] = [
+    Release {
+        commit: "659c03a",
+        stopped_at: 1_797_720_060,
+        clusters: &[(".", WITH_ZONES), ("plain", PLAIN)],
+    },
+    Release {
+        commit: "a2023ba",
+        stopped_at: 1_798_236_460,
+        clusters: &[(".", WITH_CONSENSUS)],
+    },
+];
+
+/// These nodes were killed at the same time.
 const WITH_ZONES: &[Node] = &[
     ("one", "--port=29100 --tag=zone=a"),
     ("two", "--port=29101 --tag=zone=b"),
     ("three", "--port=29102 --tag=zone=c"),
 ];
+
+/// These nodes left one after the other, `one` last.
 const PLAIN: &[Node] = &[("two", "--port=29201"), ("one", "--port=29200")];
+
+/// These nodes ran with `--on-split stop`, and were killed at the same time.
+const WITH_CONSENSUS: &[Node] = &[
+    ("one", "--port=29400"),
+    ("two", "--port=29401"),
+    ("three", "--port=29402"),
+];
 
 fn sorted(dump: &[u8]) -> Vec<&[u8]> {
     let mut lines: Vec<_> = dump.split(|byte| *byte == b'\n').collect();
@@ -37,8 +60,8 @@ fn sorted(dump: &[u8]) -> Vec<&[u8]> {
     lines
 }
 
-/// Starts both networks so many seconds after their end, and compares their dumps.
-fn open_after(seconds: i64) {
+/// Starts the clusters of a release this many seconds after they stopped, and compares their dumps.
+fn open_after(release: &Release, seconds: i64) {
     let preload = Command::new("faketime")
         .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
         .output();
@@ -47,14 +70,16 @@ fn open_after(seconds: i64) {
         return println!("skipped: it needs faketime, xz, and root for a network namespace");
     };
     let preload = String::from_utf8(preload.stdout).unwrap();
-    let ahead = ENDED_AT + seconds - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+    let ahead = release.stopped_at + seconds - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
     let unpacked = tempfile::tempdir().unwrap();
+    let root = env!("CARGO_MANIFEST_DIR");
+    let archive = format!("{root}/tests/data/released/{}.tar.xz", release.commit);
     let tar = Command::new("tar")
-        .args(["xf", ARCHIVE])
+        .args(["xf", &archive])
         .current_dir(&unpacked)
         .status();
     assert!(tar.unwrap().success());
-    for (folder, nodes) in [(".", WITH_ZONES), ("plain", PLAIN)] {
+    for (folder, nodes) in release.clusters {
         let folder = unpacked.path().join(folder);
         let start = |(data, options): &Node| {
             let mut command = host.command("storeserver");
@@ -84,10 +109,14 @@ fn open_after(seconds: i64) {
 #[test]
 fn the_directories_open_a_minute_later() {
     long_test!();
-    open_after(60);
+    for release in &RELEASES {
+        open_after(release, 60);
+    }
 }
 
 #[test]
 fn the_directories_open_forty_days_later() {
-    open_after(40 * 24 * 3_600);
+    for release in &RELEASES {
+        open_after(release, 40 * 24 * 3_600);
+    }
 }

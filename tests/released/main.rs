@@ -1,4 +1,4 @@
-//! Does what was released keep working? `src/guide/upgrades.md` says what is promised.
+//! Tests that released programs and data keep working. `src/guide/upgrades.md` says what is promised.
 
 #[macro_use]
 #[path = "../common/long.rs"]
@@ -7,9 +7,11 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
-// Never edited, not even formatted.
+// These two programs were written against 659c03a and a2023ba. They are never edited, not even formatted.
 #[rustfmt::skip]
 mod api;
+#[rustfmt::skip]
+mod api_a2023ba;
 mod directories;
 mod interface;
 mod mixed;

@@ -1,16 +1,18 @@
-//! Do the programs of a release and those of today work together?
+//! Tests that the commands of a release work together with the current ones.
 //!
-//! `THRIFTY_RELEASED` names a folder with the programs of the release.
+//! `THRIFTY_RELEASED` names a directory with the released commands. `.ci/run` builds them from the history.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::Phase;
 use thrifty_p2p::endpoint::{BindOptions, Endpoint};
 use thrifty_p2p::handler::{BaseHandler, LocatorHandler, serve, service_chain};
 use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
+use thrifty_p2p::refusal::RefusalKind;
 
 use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
@@ -86,6 +88,50 @@ fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other()
         call(clients, "storedel b", "", 0);
         call(clients, "storeload -", &dump, 0);
         assert!(call(clients, "storedump", "", 0).contains("b\tbanana\texpires="));
+    }
+}
+
+#[test]
+fn old_and_new_nodes_are_told_apart_and_pass_on_each_others_refusals() {
+    let Some(old) = released() else { return };
+    let first = start(
+        today().join("storeserver"),
+        &[
+            "--port=0",
+            "--bootstrap",
+            "--replicas=2",
+            "--max-memory=100000",
+        ],
+    );
+    let second = start(old.join("storeserver"), &["--port=0", "-h", first.at()]);
+    let status = run("storestatus", &["-h", first.at(), "--wait"]);
+    let table = String::from_utf8(status.stdout).unwrap();
+    let row_of = |node: &NodeProcess| {
+        table
+            .lines()
+            .find(|row| row.starts_with(node.at()))
+            .unwrap()
+    };
+    assert!(
+        row_of(&first).contains(env!("CARGO_PKG_VERSION")),
+        "{table}"
+    );
+    assert!(
+        !row_of(&second).contains(env!("CARGO_PKG_VERSION")),
+        "{table}"
+    );
+
+    // Either node may be the primary. The kind is lost whenever the refusal passes through the old one.
+    for (node, key) in [&first, &second].into_iter().cycle().zip(0..20) {
+        let client = StoreClient::new(node.location.clone());
+        let error = client.put(&[key], &[0; 200_000]).unwrap_err();
+        let kind = error.refusal_kind().unwrap();
+        assert!(
+            matches!(kind, RefusalKind::OutOfSpace | RefusalKind::Other),
+            "{error}"
+        );
+        assert!(!error.may_have_taken_effect(), "{error}");
+        assert_eq!(client.get(&[key]).unwrap(), None);
     }
 }
 
