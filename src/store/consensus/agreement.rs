@@ -1,4 +1,4 @@
-//! `Agreement`: what the consensus has decided, for threads that must not wait for its lock.
+//! `Agreement`: publishes the result of the consensus to threads that must not wait for its lock.
 
 use std::sync::Arc;
 
@@ -9,51 +9,53 @@ use crate::location::Location;
 use crate::store::placement::NodeId;
 use crate::sys::Instant;
 
-/// The latest standing of this node. Only the driver replaces it, under its lock.
+/// The latest lease status of this node. Only the driver replaces it, while holding the driver's lock.
 pub struct Agreement {
-    /// The zero of the core's clock.
+    /// The instant from which the consensus clock counts.
     started: Instant,
-    standing: ArcSwapOption<LeaseStatus>,
+    status: ArcSwapOption<LeaseStatus>,
 }
 
 impl Default for Agreement {
     fn default() -> Agreement {
         Agreement {
             started: Instant::now(),
-            standing: ArcSwapOption::empty(),
+            status: ArcSwapOption::empty(),
         }
     }
 }
 
 impl Agreement {
-    /// What the store acts on. None while it follows gossip. Never blocks.
+    /// Returns the current configuration and lease, or `None` while the store follows gossip. Never blocks.
     pub fn standing(&self) -> Option<Arc<LeaseStatus>> {
-        self.standing.load_full()
+        self.status.load_full()
     }
 
-    /// May this process serve as `me` now? Never blocks.
+    /// Returns true if this process holds a valid lease under the identity `me`. Never blocks.
     pub fn has_lease(&self, me: &NodeId) -> bool {
-        let standing = self.standing.load();
-        standing
-            .as_ref()
-            .is_some_and(|it| it.me.generation == me.generation && self.now() < it.lease_until)
+        // The caller's routing snapshot may date from before this node was removed and joined again. The
+        // lease of the new generation does not permit serving from that snapshot.
+        self.status.load().as_ref().is_some_and(|status| {
+            status.me.generation == me.generation && self.now() < status.lease_until
+        })
     }
 
-    /// The members out of reach, if this node has stopped for lack of them. Never blocks.
+    /// Returns the unreachable members if this node has stopped serving for lack of a quorum, and an empty
+    /// list otherwise. Never blocks.
     pub fn awaited(&self) -> Vec<Location> {
-        self.standing
+        self.status
             .load()
             .as_ref()
-            .map_or_else(Vec::new, |it| it.awaited.clone())
+            .map_or_else(Vec::new, |status| status.awaited.clone())
     }
 
-    /// The core's clock, in milliseconds.
+    /// Returns the time on the consensus clock, in milliseconds.
     pub(super) fn now(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// Publishes a standing, and returns the one before.
-    pub(super) fn replace(&self, standing: Option<Arc<LeaseStatus>>) -> Option<Arc<LeaseStatus>> {
-        self.standing.swap(standing)
+    /// Publishes a new lease status and returns the previous status.
+    pub(super) fn replace(&self, status: Option<Arc<LeaseStatus>>) -> Option<Arc<LeaseStatus>> {
+        self.status.swap(status)
     }
 }

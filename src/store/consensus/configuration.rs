@@ -1,68 +1,72 @@
-//! `Configuration`: the members of one epoch, of which a quorum chooses the next.
+//! `Configuration`: the voting members of one epoch, and the rule for which sets of them form a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::store::placement::NodeId;
 
-/// The most members, and the most absent ones. Stores are for dozens of nodes.
+/// The limit on the number of members, and also on the number of absent members. It is far above the dozens
+/// of nodes that a store is designed for.
 pub(super) const MAX_VOTING_MEMBERS: usize = 1_000;
 
-/// Names a data directory, or a process without one.
+/// The random id under which a node votes. It identifies a data directory, or a process that has none.
 pub type Voter = u64;
 
-/// One member.
+/// One member of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VotingMember {
-    /// Who votes.
+    /// The identity under which the member votes.
     pub voter: Voter,
-    /// Who holds keys.
+    /// The identity under which the member holds keys.
     pub node: NodeId,
-    /// The voter outlasts its process.
+    /// True if the member has a data directory, so that it can vote as the same voter after a restart.
     pub is_durable: bool,
-    /// It hands its keys over. It votes, but is not in the placement.
+    /// True if the member is handing its keys over. It still votes, but is not part of the placement.
     pub is_leaving: bool,
 }
 
-/// Orders configurations: a node takes the largest that it hears of.
+/// Identifies and orders configurations. A node adopts the configuration with the highest id that it sees.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigurationId {
-    /// Grows when consensus begins, and when an operator overrides a majority.
+    /// Increases when consensus starts, and when an operator overrides a majority.
     pub era: u64,
-    /// Counts the decisions since consensus began.
+    /// The number of decisions since consensus started.
     pub epoch: u64,
-    /// Who began the era. Tells networks apart that were started separately with one id.
+    /// The voter that started the era. It distinguishes clusters that were started separately but have the
+    /// same cluster id.
     pub founder: Voter,
 }
 
-/// What is known of the end of a member. A refused connection tells nothing.
+/// What is known about a member that has stopped running, ordered from the weakest claim to the strongest.
+///
+/// A refused connection is not enough for any of these, because a firewall can refuse connections too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExitStatus {
-    /// Its process has ended. Its voter may return with its directory.
+    /// The process has exited. The member may restart from its data directory and vote again.
     Ended,
-    /// Its process has ended, and its voter with it.
+    /// The process has exited and had no data directory, so its voter can never vote again.
     Lost,
-    /// An operator says that it never returns.
+    /// An operator has declared that the member will never return.
     Declared,
 }
 
-/// The members of whose end something is known.
+/// The members that are known to have exited or were declared gone, each with its status.
 pub type ExitStatuses = BTreeMap<NodeId, ExitStatus>;
 
-/// The members of one epoch.
+/// The voting members of one epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// Its place in the order.
+    /// The id of this configuration.
     pub stamp: ConfigurationId,
-    /// The members. None while the store follows gossip.
+    /// The voting members. The list is empty while the store follows gossip.
     pub seats: Vec<VotingMember>,
-    /// Those that were dropped since the store was last settled and may return. They may have the only
-    /// copies of some keys.
+    /// The members that were removed since the store was last settled, and that may return. They may hold
+    /// the only replicas of some keys.
     pub absent: Vec<VotingMember>,
 }
 
 impl VotingMember {
-    /// What follows from the end of its process.
-    pub(super) fn fate_at_exit(&self) -> ExitStatus {
+    /// Returns the status that this member gets when its process is known to have exited.
+    pub(super) fn status_after_exit(&self) -> ExitStatus {
         if self.is_durable {
             ExitStatus::Ended
         } else {
@@ -72,48 +76,55 @@ impl VotingMember {
 }
 
 impl Configuration {
-    /// Does the store follow gossip?
+    /// Returns true if the configuration has no members, which means that the store follows gossip.
     pub fn is_dormant(&self) -> bool {
         self.seats.is_empty()
     }
 
-    /// The seat of that voter.
+    /// Returns the member that votes as `voter`, if there is one.
     pub fn seat(&self, voter: Voter) -> Option<&VotingMember> {
-        self.seats.iter().find(|seat| seat.voter == voter)
+        self.seats.iter().find(|member| member.voter == voter)
     }
 
-    /// Is this process a member?
+    /// Returns true if `node` is a member. Another generation at the same address does not count.
     pub fn contains(&self, node: &NodeId) -> bool {
-        self.seats.iter().any(|seat| seat.node == *node)
+        self.seats.iter().any(|member| member.node == *node)
     }
 
-    /// The members that stay.
+    /// Returns the nodes on which keys are placed, which are all members that are not leaving.
     pub fn placement(&self) -> BTreeSet<NodeId> {
-        let staying = self.seats.iter().filter(|seat| !seat.is_leaving);
-        staying.map(|seat| seat.node.clone()).collect()
+        let staying = self.seats.iter().filter(|member| !member.is_leaving);
+        staying.map(|member| member.node.clone()).collect()
     }
 
-    /// The members and the absent ones.
+    /// Returns the members, followed by the absent members.
     pub(super) fn known(&self) -> impl Iterator<Item = &VotingMember> {
         self.seats.iter().chain(&self.absent)
     }
 
-    /// May the member `me` act on the word of these voters? They must be more than half. Exactly half will
-    /// do if all others are lost: then none of those can act on the other half. Fewer will do only if an
-    /// operator has declared all others gone.
-    pub fn is_quorum(&self, me: Voter, voters: &[Voter], fates: &ExitStatuses) -> bool {
-        let others = self
+    /// Returns true if `voters` form a quorum, as judged by the member `me`.
+    ///
+    /// A majority is always a quorum. Exactly half of the members are a quorum if all other members are
+    /// lost or declared gone, because the other half can then never make a competing decision. Fewer than
+    /// half are a quorum only if an operator has declared all other members gone.
+    pub fn is_quorum(&self, me: Voter, voters: &[Voter], exit_statuses: &ExitStatuses) -> bool {
+        let mut missing = self
             .seats
             .iter()
-            .filter(|seat| !voters.contains(&seat.voter));
-        let (missing, all) = (others.clone().count(), self.seats.len());
-        let needed = if 2 * missing == all {
+            .filter(|member| !voters.contains(&member.voter));
+        let (missing_count, total) = (missing.clone().count(), self.seats.len());
+        if 2 * missing_count < total {
+            return true;
+        }
+        // A lost majority is not enough. It may have chosen a configuration before it was lost, and none of
+        // `voters` would know. Half of the members, in contrast, overlap with every majority.
+        let required = if 2 * missing_count == total {
             ExitStatus::Lost
         } else {
             ExitStatus::Declared
         };
-        let is_gone =
-            |seat: &VotingMember| seat.voter != me && fates.get(&seat.node) >= Some(&needed);
-        2 * missing < all || others.into_iter().all(is_gone)
+        // This node is evidently running, so it never counts itself as gone, whatever others report.
+        missing
+            .all(|member| member.voter != me && exit_statuses.get(&member.node) >= Some(&required))
     }
 }

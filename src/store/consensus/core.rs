@@ -1,4 +1,8 @@
-//! `Core`: one node's decisions. Time and randomness are arguments; times are milliseconds of its clock.
+//! `Core`: the consensus state machine of one node.
+//!
+//! The core does no I/O. Time and randomness are passed in as arguments, and all times are milliseconds on
+//! this node's clock. This file has the state and the outputs. `inputs` handles ticks and messages, and
+//! `epoch` chooses the next configuration.
 
 mod epoch;
 mod inputs;
@@ -14,40 +18,47 @@ use super::state::{LeaseStatus, LocalView, Promises};
 use crate::location::Location;
 use crate::store::placement::NodeId;
 
-/// One node's part in the consensus.
+/// The consensus state of one node.
 #[derive(Debug)]
 pub struct Core {
-    /// The seat that it has or wants.
+    /// This node as a member. If it is not a member yet, this is the entry that it asks to have added.
     me: VotingMember,
+    /// The newest configuration that this node knows.
     configuration: Configuration,
-    synod: PaxosState<Configuration>,
-    fates: ExitStatuses,
+    /// This node's vote on the next configuration.
+    paxos: PaxosState<Configuration>,
+    exit_statuses: ExitStatuses,
     leases: Leases,
-    /// Outlasts the epoch in which it was granted, but not the seat.
+    /// When this node's lease expires. The lease carries over into later epochs while the node is a member.
     lease_until: u64,
     peers: PeerReports,
-    sight: LocalView,
-    /// The nodes that run a program without consensus.
-    older: BTreeSet<Location>,
-    /// The last placement in which it has served, while it is dormant.
+    /// What gossip and the store knew at the last tick.
+    view: LocalView,
+    /// The nodes that run a version without consensus.
+    older_nodes: BTreeSet<Location>,
+    /// While this node is dormant, the last placement in which it served. Empty otherwise.
     served: BTreeSet<NodeId>,
-    /// When it was last in contact with a quorum, and when last with none.
-    reached_at: u64,
-    cut_off_at: u64,
-    /// From when on it refuses calls, while it is in contact with no quorum.
+    /// The last time at which this node was in contact with a quorum.
+    had_quorum_at: u64,
+    /// The last time at which this node was not in contact with a quorum, or was not a member.
+    lacked_quorum_at: u64,
+    /// When this node starts to refuse requests. It is set only while the node has no contact with a quorum.
     refuses_at: Option<u64>,
-    /// Since when a decision has been due, with no later ballot than this one.
-    due: Option<(Ballot, u64)>,
+    /// While a decision is due, the highest known ballot and the time since which this node has waited for it.
+    waiting: Option<(Ballot, u64)>,
     has_said_goodbye: bool,
 }
 
 impl Core {
-    /// A process that starts as `node` with these promises. They are empty but for the voter if it is new.
+    /// Creates the core of a process that starts as `node`. `promises` is the state that an earlier process
+    /// saved. A new node passes default promises with a random voter id.
     pub fn new(now: u64, mut node: NodeId, is_durable: bool, promises: Promises) -> Core {
-        let sight = LocalView {
+        let view = LocalView {
             generation: node.generation,
             ..LocalView::default()
         };
+        // The other members recognize a restart by a higher generation. The saved generation can be ahead
+        // of the one that gossip has assigned, because a node increases it each time it is removed.
         node.generation = node.generation.max(promises.generation.saturating_add(1));
         Core {
             me: VotingMember {
@@ -57,120 +68,162 @@ impl Core {
                 is_leaving: false,
             },
             configuration: promises.configuration,
-            synod: promises.synod,
-            fates: ExitStatuses::new(),
+            paxos: promises.synod,
+            exit_statuses: ExitStatuses::new(),
             leases: Leases::new(now),
             lease_until: 0,
             peers: PeerReports::default(),
-            sight,
-            older: BTreeSet::new(),
+            view,
+            older_nodes: BTreeSet::new(),
             served: BTreeSet::new(),
-            reached_at: now,
-            cut_off_at: now,
+            had_quorum_at: now,
+            lacked_quorum_at: now,
             refuses_at: None,
-            due: None,
+            waiting: None,
             has_said_goodbye: false,
         }
     }
 
-    /// The nodes to exchange reports with.
+    /// Returns the addresses of the nodes with which this node should exchange reports.
     pub fn targets(&self) -> BTreeSet<Location> {
-        let known = self.configuration.known().map(|seat| &seat.node.location);
-        let heard = self.peers.reports().map(|it| &it.sender.node.location);
-        let all = known.chain(heard).chain(&self.sight.ring);
-        all.filter(|at| **at != self.me.node.location && !self.older.contains(at))
+        let known = self
+            .configuration
+            .known()
+            .map(|member| &member.node.location);
+        let heard = self
+            .peers
+            .reports()
+            .map(|report| &report.sender.node.location);
+        let all = known.chain(heard).chain(&self.view.ring);
+        all.filter(|at| **at != self.me.node.location && !self.older_nodes.contains(at))
             .cloned()
             .collect()
     }
 
-    /// The request for the node at that location.
+    /// Returns the report to send to the node at `to`.
     pub fn request(&self, now: u64, to: &Location) -> Report {
-        let there = self
+        // The configuration is sent along unless the receiver is known to have it. Several voters may have
+        // reported from one address, so the oldest id decides. No report at all also counts as behind.
+        let oldest_id = self
             .peers
             .reports()
-            .filter(|it| it.sender.node.location == *to);
-        let is_behind = there.map(|it| it.stamp).min() < Some(self.configuration.stamp);
+            .filter(|report| report.sender.node.location == *to)
+            .map(|report| report.stamp)
+            .min();
+        let is_behind = oldest_id < Some(self.configuration.stamp);
         Report {
             configuration: is_behind.then(|| self.configuration.clone()),
             ..self.report(now)
         }
     }
 
-    /// Has the member at that location reported since this process started?
+    /// Returns true if every known member at `location` has sent a report since this process started.
     pub fn has_heard(&self, location: &Location) -> bool {
-        let known = self.configuration.known();
-        let mut there = known.filter(|it| it.node.location == *location);
-        there.all(|seat| self.peers.report_of(seat.voter).is_some())
+        self.configuration
+            .known()
+            .filter(|member| member.node.location == *location)
+            .all(|member| self.peers.report_of(member.voter).is_some())
     }
 
-    /// What must be on disk.
+    /// Returns the state that must be on disk before this node sends a report or uses its lease.
     pub fn promises(&self) -> Promises {
         Promises {
             voter: self.me.voter,
             generation: self.me.node.generation,
             configuration: self.configuration.clone(),
-            synod: self.synod.clone(),
+            synod: self.paxos.clone(),
         }
     }
 
-    /// What the store acts on. None while it follows gossip.
+    /// Returns the configuration and lease that the store acts on, or `None` while the store follows gossip.
     pub fn standing(&self, now: u64) -> Option<LeaseStatus> {
+        if self.configuration.is_dormant() {
+            return None;
+        }
+        // A node that has lost contact with a quorum may still serve until its lease expires.
         let has_stopped = self
             .refuses_at
             .is_some_and(|at| now >= at.max(self.lease_until));
-        let seats = self.configuration.seats.iter();
-        let awaited = seats.filter(|seat| has_stopped && !self.reaches(now, seat, CONTACT_MS));
-        (!self.configuration.is_dormant()).then(|| LeaseStatus {
+        let awaited = if has_stopped {
+            self.unreachable_members(now, CONTACT_MS)
+                .map(|member| member.node.location.clone())
+                .collect()
+        } else {
+            Vec::new()
+        };
+        Some(LeaseStatus {
             me: self.me.node.clone(),
             configuration: self.configuration.clone(),
             lease_until: self.lease_until,
-            awaited: awaited.map(|seat| seat.node.location.clone()).collect(),
+            awaited,
             is_needed: self
                 .configuration
                 .known()
-                .any(|seat| seat.voter == self.me.voter),
+                .any(|member| member.voter == self.me.voter),
         })
     }
 
-    /// What it tells all nodes alike. They should hear of a change at once.
+    /// Returns the part of this node's report that is the same for every receiver. Whenever it changes, the
+    /// caller should send it to the other nodes immediately.
     pub fn report(&self, now: u64) -> Report {
-        // A node that was cut off or paused itself gives the others time to be heard again.
-        let has_watched = now >= self.cut_off_at + SILENCE_MS && now < self.reached_at + CONTACT_MS;
-        let seats = self.configuration.seats.iter();
-        let unheard = seats.filter(|seat| has_watched && !self.reaches(now, seat, SILENCE_MS));
+        // A node that was itself cut off or paused has heard from nobody, and would accuse healthy members.
+        // So it lists silent members only after it has been in contact with a quorum for `SILENCE_MS`.
+        let can_judge =
+            now >= self.lacked_quorum_at + SILENCE_MS && now < self.had_quorum_at + CONTACT_MS;
+        let unheard = if can_judge {
+            self.unreachable_members(now, SILENCE_MS)
+                .map(|member| member.voter)
+                .collect()
+        } else {
+            Vec::new()
+        };
         Report {
             sender: self.me.clone(),
-            gossip_generation: self.sight.generation,
+            gossip_generation: self.view.generation,
             is_goodbye: self.has_said_goodbye,
             stamp: self.configuration.stamp,
             configuration: None,
-            synod: self.synod.clone(),
+            synod: self.paxos.clone(),
             vote_counts: self.vote_counts(now),
-            unheard: unheard.map(|seat| seat.voter).collect(),
-            fates: self.fates.clone(),
+            unheard,
+            fates: self.exit_statuses.clone(),
             served: self.served.clone(),
             grants: false,
         }
     }
 
-    fn reaches(&self, now: u64, seat: &VotingMember, within: u64) -> bool {
-        seat.voter == self.me.voter || self.peers.has_contact(now, seat.voter, within)
+    /// Returns true if `member` is this node, or was in contact with it in the last `within` milliseconds.
+    fn reaches(&self, now: u64, member: &VotingMember, within: u64) -> bool {
+        member.voter == self.me.voter || self.peers.has_contact(now, member.voter, within)
     }
 
-    /// Does nobody count on this node any more whom the accepted configuration drops? One without seats
-    /// drops nobody. A voter that keeps its seat as another process has ended the one before.
+    /// Returns the members with which this node has had no contact in the last `within` milliseconds.
+    fn unreachable_members(&self, now: u64, within: u64) -> impl Iterator<Item = &VotingMember> {
+        let members = self.configuration.seats.iter();
+        members.filter(move |member| !self.reaches(now, member, within))
+    }
+
+    /// Returns true if this node has accepted a next configuration, and none of the members that it removes
+    /// can still be serving on a grant from this node.
     fn vote_counts(&self, now: u64) -> bool {
-        self.synod.accepted.as_ref().is_some_and(|(_, next)| {
-            let is_free = |seat: &VotingMember| {
-                let has_ended = matches!(
-                    self.fates.get(&seat.node),
-                    Some(ExitStatus::Ended | ExitStatus::Lost)
-                );
-                next.seat(seat.voter).is_some()
-                    || has_ended
-                    || !self.leases.is_bound_to(now, seat.voter)
-            };
-            next.is_dormant() || self.configuration.seats.iter().all(is_free)
+        let Some((_, next)) = &self.paxos.accepted else {
+            return false;
+        };
+        // A dormant configuration removes nobody. It only hands control back to gossip.
+        if next.is_dormant() {
+            return true;
+        }
+        self.configuration.seats.iter().all(|member| {
+            // A voter that stays under a new generation has already stopped serving under the old one.
+            let stays = next.seat(member.voter).is_some();
+            // `Declared` is left out on purpose: the operator may be wrong, and the member may be running.
+            let has_exited = matches!(
+                self.exit_statuses.get(&member.node),
+                Some(ExitStatus::Ended | ExitStatus::Lost)
+            );
+            // Any other member may be serving on our grant. If the vote counted before that grant expires,
+            // the member could answer reads with values that the new configuration has overwritten.
+            stays || has_exited || !self.leases.is_bound_to(now, member.voter)
         })
     }
 }

@@ -1,8 +1,11 @@
-//! `Consensus`: runs the core with a clock, a file and calls.
+//! `Consensus`: drives the consensus core with a clock, the promise file, and calls to other nodes.
 //!
-//! One thread ticks. It starts a caller for each other node, so that one which hangs delays no other.
-//! One lock guards the core and its file. It is held while promises are synced, so nothing is told before
-//! it is on disk, and never during a call. Requests of clients read the standing without it.
+//! One thread ticks the core. It starts a separate caller thread for each other node, so that a node that
+//! hangs does not delay the calls to the others.
+//!
+//! One lock guards the core and its file. The lock is held while promises are synced, so no other node hears
+//! of a promise before it is on disk. The lock is never held during a call. Client requests do not take it,
+//! because they read the lease status from the `Agreement`.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,55 +37,61 @@ use crate::sys::{Condvar, Instant, Mutex, random_bits, thread, wait_while};
 /// The time between two ticks.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The time between two calls to a node while nothing changes: an eighth of a lease.
+/// The time between two calls to a node while this node's report does not change. It is an eighth of a lease,
+/// so several calls can fail before the lease expires.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a process that ends goes on voting, at most, so that the others can drop it.
+/// The longest time for which an exiting process keeps voting so that the other members can remove it.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Nodes that are told goodbye at the same time.
+/// The number of members to which a goodbye is sent in parallel.
 const PARALLEL: usize = 32;
 
-/// What the consensus needs of its store. Called on any thread, without a lock; may block briefly.
+/// What the consensus needs from the store that it belongs to. The methods are called from any thread, with
+/// no lock held, and may block briefly.
 pub trait Host: Send + Sync {
-    /// What it knows now. None unless splits stop it.
+    /// Returns what gossip and the store currently know, or `None` if the cluster does not use
+    /// `--on-split stop`.
     fn sight(&self) -> Option<LocalView>;
-    /// The configuration has changed.
+    /// Called after the configuration has changed.
     fn on_change(&self);
-    /// Promises cannot be saved.
+    /// Called when promises cannot be saved. The node cannot take part in the consensus after that.
     fn fail(&self, why: Error);
 }
 
-/// One node's part in the consensus of its store.
+/// Runs the consensus protocol on one node.
 pub struct Consensus {
     node: Node,
     host: Arc<dyn Host>,
     stopped: Shutdown,
     calls: Pool<Client>,
+    /// Guards the core and its file.
     state: Mutex<State>,
-    /// Notified when there is news for other nodes.
+    /// Notified when this node's report changes, so that the caller threads send it immediately.
     changed: Condvar,
-    /// Replaced under the lock.
+    /// The published lease status. It is replaced only while `state` is locked.
     agreement: Arc<Agreement>,
 }
 
 #[derive(Default)]
 struct State {
-    /// None before the node has joined, and after its file has failed.
+    /// `None` before the node has joined, and after saving the promises has failed.
     core: Option<Core>,
+    /// `None` if the node has no data directory.
     file: Option<PromiseFile>,
-    /// The store has shown that splits stop it.
-    is_wanted: bool,
-    /// The operator does not want to wait for the members that are missing at the start.
+    /// True once the store has reported that the cluster uses `--on-split stop`.
+    is_enabled: bool,
+    /// True if the node was started with `--force-bootstrap` and has yet to declare the missing members gone.
     is_forced: bool,
-    /// What the core has reported last.
+    /// The core's latest report.
     report: Option<Report>,
-    /// The nodes that are not called any more, until their callers are joined.
-    ended_callers: Vec<Location>,
+    /// The nodes whose caller threads have finished and have not been joined yet.
+    finished_callers: Vec<Location>,
 }
 
 impl Consensus {
-    /// That of `node`. It runs from [`begin`](Consensus::begin) until it is `stopped`.
+    /// Creates the consensus for `node`. It is active from the call of [`begin`](Consensus::begin) until
+    /// `stopped` is requested.
     pub fn new(
         node: Node,
         agreement: Arc<Agreement>,
@@ -94,31 +103,34 @@ impl Consensus {
             node,
             host,
             stopped,
-
             state: Mutex::default(),
             changed: Condvar::new(),
             agreement,
         })
     }
 
-    /// Keeps promises in this file. If it `is_forced`, members that are missing at the start are declared gone.
+    /// Makes this node save its promises in `file`. If `is_forced` is true, members that do not report
+    /// shortly after the start are declared gone.
     pub fn use_file(&self, file: PromiseFile, is_forced: bool) {
         let mut state = self.state.lock();
         (state.file, state.is_forced) = (Some(file), is_forced);
     }
 
-    /// The node has joined as `me`. If its network `is_new`, nothing was promised in it.
+    /// Starts the core after the node has joined as `me`. `is_new` is true if the node has just started a new
+    /// cluster, in which case any saved promises are ignored.
     pub fn begin(&self, me: NodeId, is_new: bool) {
         let network = self.node.network();
         let mut state = self.state.lock();
         let saved = state.file.as_ref().and_then(|file| file.promises(&network));
-        let promises = saved
-            .filter(|_| !is_new)
-            .cloned()
-            .unwrap_or_else(|| Promises {
+        let promises = match saved {
+            Some(saved) if !is_new => saved.clone(),
+            // A node that does not remember any promises must vote under a new id. Under an old id it could
+            // contradict a vote that it gave earlier.
+            _ => Promises {
                 voter: random_bits() as u64,
                 ..Promises::default()
-            });
+            },
+        };
         state.core = Some(Core::new(
             self.agreement.now(),
             me,
@@ -129,32 +141,33 @@ impl Consensus {
         self.tick();
     }
 
-    /// Replies to another node.
+    /// Handles a report from another node and returns this node's report as the reply.
     pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, Refusal> {
         let network = self.node.network();
         let request = from_report(request, &network)?;
-        let reply = self.step(|core, now| core.on_request(now, &request, random_bits() as u64));
-        Ok(to_report(
-            &reply.ok_or("this node takes no part in a consensus")?,
-            network,
-        ))
+        let reply = self
+            .step(|core, now| core.on_request(now, &request, random_bits() as u64))
+            .ok_or("consensus is not running on this node")?;
+        Ok(to_report(&reply, network))
     }
 
-    /// An operator says that the member at that location never returns. False if none is out of reach there.
+    /// Records an operator's declaration that the member at `location` will never return. Returns false, and
+    /// does nothing, if there is no unreachable member at that address.
     pub fn declare_gone(&self, location: &Location) -> bool {
         let is_declared = self.step(|core, now| core.declare_gone(now, location)) == Some(true);
         if is_declared {
             warn!(
-                "going on without {location} on an operator's word: what only that member holds is lost, \
-                 and so is what it acknowledges if it still runs"
+                "continuing without {location}, because an operator declared it gone. Keys that only this \
+                 member holds are lost. If it is still running, writes that it acknowledges will be lost too"
             );
         }
         is_declared
     }
 
-    /// Ticks and calls the other nodes until it is stopped.
+    /// Ticks the core and keeps one caller thread running for each other node, until the store stops.
     pub fn run(&self) {
-        let forced_at = self.agreement.now() + SILENCE_MS;
+        // Even a forced start gives the members that are running time to report.
+        let force_at = self.agreement.now() + SILENCE_MS;
         thread::scope(|scope| {
             let mut callers = BTreeMap::new();
             while !self.stopped.is_requested() {
@@ -162,25 +175,19 @@ impl Consensus {
                     self.stopped.wait_for(INTERVAL);
                     continue;
                 };
-                if self.agreement.now() >= forced_at
-                    && std::mem::take(&mut self.state.lock().is_forced)
-                {
-                    // Not by the age of their reports: this process may have been paused.
-                    let is_missing =
-                        |at: &&Location| self.step(|core, _| core.has_heard(at)) == Some(false);
-                    for missing in targets.iter().filter(is_missing) {
-                        self.declare_gone(missing);
+                if self.agreement.now() >= force_at {
+                    self.declare_missing_gone_if_forced(&targets);
+                }
+                let finished = std::mem::take(&mut self.state.lock().finished_callers);
+                for to in &finished {
+                    if let Some(caller) = callers.remove(to) {
+                        join(caller);
                     }
                 }
-                let ended = std::mem::take(&mut self.state.lock().ended_callers);
-                ended
-                    .iter()
-                    .filter_map(|to| callers.remove(to))
-                    .for_each(join);
                 for to in targets {
                     if let Entry::Vacant(free) = callers.entry(to.clone()) {
                         let caller = thread::Builder::new().name("voter".into());
-                        // Without a thread the next tick tries again.
+                        // If the thread cannot be started, the next tick tries again.
                         if let Ok(caller) =
                             caller.spawn_scoped(scope, move || self.keep_calling(&to))
                         {
@@ -190,28 +197,50 @@ impl Consensus {
                 }
                 self.stopped.wait_for(TICK);
             }
+            // Wake the callers that are waiting for their next call, so that they notice the stop.
             self.changed.notify_all();
-            callers.into_values().for_each(join);
+            for caller in callers.into_values() {
+                join(caller);
+            }
         });
     }
 
-    /// Tells the others that this process ends, and votes until they have dropped it. Called when it serves
-    /// no more. Blocks for some seconds at most.
+    /// Implements `--force-bootstrap` by declaring gone every member among `targets` that has not reported
+    /// since this process started. Only the first call has an effect.
+    fn declare_missing_gone_if_forced(&self, targets: &BTreeSet<Location>) {
+        let is_forced = std::mem::take(&mut self.state.lock().is_forced);
+        if !is_forced {
+            return;
+        }
+        for location in targets {
+            // What matters is whether the member has ever reported, not how recently. If this process was
+            // paused, all reports are old, and members that are running would be declared gone.
+            if self.step(|core, _| core.has_heard(location)) == Some(false) {
+                self.declare_gone(location);
+            }
+        }
+    }
+
+    /// Announces to the other members that this process is exiting, and keeps voting until they have removed
+    /// it. The node must have stopped serving before this is called. Blocks for a few seconds at most.
     pub fn say_goodbye(&self) {
         let deadline = Instant::now() + GOODBYE_TIMEOUT;
         self.step(|core, _| core.say_goodbye());
-        let Some(before) = self.agreement.standing() else {
+        let Some(status) = self.agreement.standing() else {
             return;
         };
-        let members = before
+        let others: Vec<_> = status
             .configuration
             .seats
             .iter()
-            .map(|seat| &seat.node.location);
-        let others: Vec<_> = members.filter(|at| **at != before.me.location).collect();
-        let must_vote = |it: Arc<LeaseStatus>| {
-            let is_seated = it.configuration.contains(&it.me);
-            is_seated && !it.configuration.placement().is_empty() && Instant::now() < deadline
+            .map(|member| &member.node.location)
+            .filter(|at| **at != status.me.location)
+            .collect();
+        // The others may need this node's vote to remove it, for example in a cluster of two. If the
+        // placement is empty, all members are leaving, and there is no removal to wait for.
+        let must_vote = |status: Arc<LeaseStatus>| {
+            let is_member = status.configuration.contains(&status.me);
+            is_member && !status.configuration.placement().is_empty() && Instant::now() < deadline
         };
         parallel_map(&others, PARALLEL, |to| {
             self.exchange(to);
@@ -222,41 +251,43 @@ impl Consensus {
         });
     }
 
-    /// Returns the nodes to call. None unless splits stop the store.
+    /// Ticks the core and returns the nodes to call. Returns `None` if consensus is not running on this node.
     fn tick(&self) -> Option<BTreeSet<Location>> {
-        let sight = self.host.sight()?;
-        self.state.lock().is_wanted = true;
+        let view = self.host.sight()?;
+        self.state.lock().is_enabled = true;
         self.step(|core, now| {
-            core.tick(now, sight, random_bits() as u64);
+            core.tick(now, view, random_bits() as u64);
             core.targets()
         })
     }
 
-    /// A caller's thread, as long as that node is to be called.
+    /// Runs a caller thread, which exchanges reports with `to` for as long as the core lists it as a target.
     fn keep_calling(&self, to: &Location) {
         let mut state = self.state.lock();
         let is_target = |core: &Core| core.targets().contains(to);
         while !self.stopped.is_requested() && state.core.as_ref().is_some_and(is_target) {
-            let (told, next) = (state.report.clone(), Instant::now() + INTERVAL);
+            // The report is noted before the call, so a change during the call triggers the next call at once.
+            let (sent, next_call_at) = (state.report.clone(), Instant::now() + INTERVAL);
             drop(state);
-            // A firewall may let an open connection pass and reject the new ones that the store needs.
+            // A firewall may let an open connection through while it rejects the new connections that the
+            // store needs. Reconnecting to a suspected member keeps it from looking reachable in that case.
             if self.node.is_doubted(to) {
                 self.calls.close_all(to);
             }
             self.exchange(to);
             state = self.state.lock();
-            let is_idle = |state: &mut State| state.report == told && !self.stopped.is_requested();
-            wait_while(&self.changed, &mut state, next, is_idle);
+            let is_idle = |state: &mut State| state.report == sent && !self.stopped.is_requested();
+            wait_while(&self.changed, &mut state, next_call_at, is_idle);
         }
-        state.ended_callers.push(to.clone());
+        state.finished_callers.push(to.clone());
         drop(state);
-        // Not the connection of a goodbye.
+        // During a shutdown the connections stay open, because `say_goodbye` may be using one of them.
         if !self.stopped.is_requested() {
             self.calls.close_all(to);
         }
     }
 
-    /// Exchanges reports with a node.
+    /// Sends this node's report to the node at `to`, and passes the reply to the core.
     fn exchange(&self, to: &Location) {
         let Some((asked_at, request)) = self.step(|core, now| (now, core.request(now, to))) else {
             return;
@@ -270,95 +301,124 @@ impl Consensus {
                 let (asked, random) = ((asked_at, &request), random_bits() as u64);
                 self.step(|core, now| core.on_reply(now, asked, &reply, random));
             }
-            Ok(Err(why)) => debug!("{to} replies with {why}"),
+            Ok(Err(why)) => debug!("ignoring an invalid consensus reply from {to}: {why}"),
             Err(e) if e.is_unknown_method() => {
-                // Any service says so. Only a member of this network counts.
+                // Any unrelated Thrift service at that address would give the same error. Only a node of
+                // this cluster is a reason to suspend the consensus.
                 if self.node.network_of(to) == Some(network) {
                     self.step(|core, now| core.on_older_program(now, to));
                 }
             }
-            // The membership finds a way round a cut link, or proof of an end.
+            // The membership layer then looks for a route around the broken link, or for proof of an exit.
             Err(e) if e.is_unreachable() => self.node.report_unreachable(to, &e),
-            Err(e) => debug!("{e}"),
+            Err(e) => debug!("cannot exchange consensus reports with {to}: {e}"),
         }
     }
 
-    /// Lets the core decide, saves its promises, and publishes what follows. None while it does not run.
+    /// Runs `decide` on the core, saves the core's promises, and publishes its new report and lease status.
+    /// Returns the result of `decide`, or `None` if consensus is not running or the save has failed.
     fn step<T>(&self, decide: impl FnOnce(&mut Core, u64) -> T) -> Option<T> {
         let network = self.node.network();
         let mut guard = self.state.lock();
+        // The clock is read under the lock, so the core never sees time go backwards.
         let (state, now) = (&mut *guard, self.agreement.now());
-        let core = state.core.as_mut().filter(|_| state.is_wanted)?;
+        if !state.is_enabled {
+            return None;
+        }
+        let core = state.core.as_mut()?;
         let decided = decide(core, now);
+        // Nothing is sent or published before the promises are on disk. A node that forgot a vote in a
+        // power failure could vote differently afterwards, and two configurations could be chosen.
         if let Some(file) = &mut state.file
             && let Err(e) = file.save(core.promises(), &network)
         {
+            // The core's state is ahead of the disk, so no later step may reveal it.
             state.core = None;
             drop(guard);
             self.host.fail(e);
             return None;
         }
-        let (report, standing) = (core.report(now), core.standing(now).map(Arc::new));
+        let (report, status) = (core.report(now), core.standing(now).map(Arc::new));
         if state.report.as_ref() != Some(&report) {
             state.report = Some(report);
             self.changed.notify_all();
         }
-        let before = self.agreement.replace(standing.clone());
+        // Publishing under the lock prevents a slower thread from replacing this status with an older one.
+        let before = self.agreement.replace(status.clone());
         drop(guard);
         if !self.stopped.is_requested() {
-            self.tell(now, before.as_deref(), standing.as_deref());
+            self.announce_changes(now, before.as_deref(), status.as_deref());
         }
         Some(decided)
     }
 
-    /// Tells the store and the log what has changed at that time.
-    fn tell(&self, at: u64, before: Option<&LeaseStatus>, now: Option<&LeaseStatus>) {
-        let stamp = |it: &LeaseStatus| it.configuration.stamp;
-        if before.map(stamp) != now.map(stamp) {
+    /// Notifies the store and writes log lines for the differences between two lease statuses.
+    fn announce_changes(
+        &self,
+        now: u64,
+        before: Option<&LeaseStatus>,
+        after: Option<&LeaseStatus>,
+    ) {
+        let id_of = |status: &LeaseStatus| status.configuration.stamp;
+        if before.map(id_of) != after.map(id_of) {
             self.host.on_change();
-            match now.map(|it| &it.configuration) {
-                Some(it) => {
-                    let (ConfigurationId { era, epoch, .. }, members) =
-                        (it.stamp, counted(it.seats.len(), "member"));
-                    info!("agreed on {members} (configuration {era}.{epoch})");
-                    debug!("{it:?}");
-                }
-                None => warn!(
-                    "a node takes no part in the consensus: placements follow gossip until all do"
-                ),
+            if let Some(LeaseStatus { configuration, .. }) = after {
+                let ConfigurationId { era, epoch, .. } = configuration.stamp;
+                let members = counted(configuration.seats.len(), "member");
+                // The simulator reads these two lines to check that all nodes make the same decisions.
+                info!("agreed on a configuration with {members} (era {era}, epoch {epoch})");
+                debug!("the new configuration is {configuration:?}");
+            } else {
+                warn!(
+                    "consensus is suspended, because a node is not taking part in it; placements follow \
+                     gossip until all nodes take part"
+                );
             }
         }
-        // After a false declaration, or with a clock of another rate.
-        if let (Some(before), Some(now)) = (before, now)
-            && at < before.lease_until
-            && !now.configuration.contains(&before.me)
+        // The lease rules exclude this, unless an operator has declared a running member gone or the rates
+        // of the clocks differ too much.
+        if let (Some(before), Some(after)) = (before, after)
+            && now < before.lease_until
+            && !after.configuration.contains(&before.me)
         {
-            warn!("this node was dropped before its lease was over: two sides may have served");
-        }
-        let [before, now] = [before, now].map(|it| it.map_or(&[][..], |it| &it.awaited));
-        if before.is_empty() && !now.is_empty() {
             warn!(
-                "this node does not reach more than half of the members: it stops; {}",
-                waits_for(now)
+                "this node was removed from the cluster before its lease expired, so both sides of a \
+                 network partition may have served requests"
             );
-        } else if now.is_empty() && !before.is_empty() {
-            warn!("this node reaches more than half of the members again");
         }
+        let (awaited_before, awaited) = (awaited_members(before), awaited_members(after));
+        if awaited_before.is_empty() && !awaited.is_empty() {
+            warn!(
+                "this node cannot reach a majority of the members and has stopped serving; {}",
+                waits_for(awaited)
+            );
+        } else if awaited.is_empty() && !awaited_before.is_empty() {
+            warn!("this node can reach a majority of the members again");
+        }
+    }
+}
+
+/// Returns the members that a node with this status is waiting for. A dormant node waits for nobody.
+fn awaited_members(status: Option<&LeaseStatus>) -> &[Location] {
+    match status {
+        Some(status) => &status.awaited,
+        None => &[],
     }
 }
 
 fn join(caller: thread::ScopedJoinHandle<'_, ()>) {
     if caller.join().is_err() {
-        warn!("a thread of the consensus has panicked");
+        warn!("a thread that exchanges consensus reports has panicked");
     }
 }
 
-/// What an operator can do about these members.
+/// Returns the end of a message that names the `members` a node is waiting for, and says what an operator can
+/// do about them.
 pub fn waits_for(members: &[Location]) -> String {
     let mut members: Vec<String> = members.iter().map(Location::to_string).collect();
     members.sort();
     format!(
-        "it waits for {} (for one that never returns: storestatus --declare-gone)",
+        "it waits for {} (if a member will never return, remove it with storestatus --declare-gone)",
         members.join(", ")
     )
 }

@@ -1,7 +1,8 @@
-//! `PromiseFile`: the file `promises` in a data directory, which older programs ignore.
+//! `PromiseFile`: keeps a node's consensus state in the file `promises` in its data directory.
 //!
-//! It has one byte for its format, the struct `Promises` of the interface in Thrift's binary protocol, and
-//! the md5 of both. It is replaced as a whole. A field that older readers may skip needs no new format.
+//! The file consists of one byte for the format version, the Thrift struct `Promises` in the binary protocol,
+//! and an MD5 checksum of both. It is always replaced as a whole. Adding a field that older readers can skip
+//! does not need a new format version. Versions without consensus ignore the file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -20,20 +21,20 @@ const FORMAT: u8 = 1;
 const NAME: &str = "promises";
 const NEW_NAME: &str = "promises.new";
 
-/// The file of a directory that this process has locked.
+/// The promise file in a data directory. This process must hold the lock on the directory.
 pub struct PromiseFile {
     directory: PathBuf,
-    /// What it holds, and for which network.
+    /// The promises that are in the file, and the name of the cluster in which they were made.
     saved: Option<(Promises, String)>,
-    /// Called when the disk has no room for it. May block.
+    /// Called to free space when the disk is too full for the file. It may block.
     make_room: Box<dyn Fn() + Send + Sync>,
 }
 
 impl PromiseFile {
-    /// Reads the file, if there is one.
+    /// Reads the promise file in `directory`. A missing file means that nothing has been promised.
     ///
     /// # Errors
-    /// [`Error::Data`]: it is damaged, of a newer format, or cannot be read.
+    /// Returns [`Error::Data`] if the file is damaged, has a newer format, or cannot be read.
     pub fn open(directory: &Path) -> Result<PromiseFile, Error> {
         let path = directory.join(NAME);
         let saved = match fs::read(&path) {
@@ -49,23 +50,26 @@ impl PromiseFile {
         })
     }
 
-    /// If the disk is full, it calls this and tries once more.
+    /// Sets a function that frees disk space. If a save finds the disk full, it calls the function and tries
+    /// once more.
     pub(crate) fn on_full_disk(&mut self, make_room: impl Fn() + Send + Sync + 'static) {
         self.make_room = Box::new(make_room);
     }
 
-    /// What was promised in that network.
+    /// Returns the saved promises, if they were made in the cluster named `network`.
     pub(super) fn promises(&self, network: &str) -> Option<&Promises> {
-        let (promises, given_in) = self.saved.as_ref()?;
-        (given_in == network).then_some(promises)
+        let (promises, made_in) = self.saved.as_ref()?;
+        (made_in == network).then_some(promises)
     }
 
-    /// Makes these promises durable, unless they are. Blocks for two syncs.
+    /// Makes `promises` durable, which blocks for two syncs. Does nothing if they are already saved.
     pub(super) fn save(&mut self, promises: Promises, network: &str) -> Result<(), Error> {
         if self.promises(network) != Some(&promises) {
             let written = self.write(&to_promises(&promises, network.into()));
             let path = self.directory.display();
-            written.map_err(|e| Error::Data(format!("cannot write to {path}: {e}")))?;
+            written.map_err(|e| {
+                Error::Data(format!("cannot save the consensus state in {path}: {e}"))
+            })?;
             self.saved = Some((promises, network.into()));
         }
         Ok(())
@@ -78,6 +82,8 @@ impl PromiseFile {
             .write_to_out_protocol(&mut output)
             .map_err(io::Error::other)?;
         bytes.extend(Md5::digest(&bytes));
+        // The new file is written and synced under another name, and then renamed. After a power failure
+        // the directory therefore has either the complete old promises or the complete new ones.
         let new = self.directory.join(NEW_NAME);
         let create = || {
             let mut file = File::create(&new)?;
@@ -92,21 +98,24 @@ impl PromiseFile {
             created => created?,
         }
         fs::rename(&new, self.directory.join(NAME))?;
+        // Until the directory is synced, a power failure could undo the rename.
         sync_directory(&self.directory)
     }
 }
 
+/// Returns the promises in a file's contents, and the name of their cluster. An error is the rest of a
+/// sentence that starts with the file's path.
 fn decode(bytes: &[u8]) -> Result<(Promises, String), String> {
-    let damaged = || "is damaged".to_owned();
+    let damaged = || "is damaged; delete this file to let the node join as a new member".to_owned();
     let (content, checksum) = bytes.split_last_chunk::<16>().ok_or_else(damaged)?;
-    let is_whole = Md5::digest(content)[..] == checksum[..];
-    let (format, body) = content
-        .split_first()
-        .filter(|_| is_whole)
-        .ok_or_else(damaged)?;
+    // The checksum is verified first, so that a damaged first byte is not mistaken for a newer format.
+    if Md5::digest(content)[..] != checksum[..] {
+        return Err(damaged());
+    }
+    let (format, body) = content.split_first().ok_or_else(damaged)?;
     if *format > FORMAT {
         return Err(format!(
-            "has format {format}; this version reads formats up to {FORMAT}: use a newer one"
+            "has format {format}, but this version only reads formats up to {FORMAT}; use a newer version"
         ));
     }
     let read = wire::Promises::read_from_in_protocol(&mut TBinaryInputProtocol::new(body, true));

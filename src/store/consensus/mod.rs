@@ -1,45 +1,101 @@
-//! Consensus: with `--on-split stop`, the members of a store choose who its next members are.
+//! Consensus on membership: with `--on-split stop`, the members of a store vote on who the next members are.
 //!
-//! The members at one time are a [`Configuration`]. They choose the next one by single-decree Paxos
-//! ([`PaxosState`]). The rebalance takes its placements from these configurations and from nothing else.
-//! Gossip only tells where nodes are, and which processes are known to have ended.
+//! The goal is that at most one side of a network partition serves requests. Gossip cannot ensure that,
+//! because each side would declare the other side down and carry on. So the rebalance takes its placements
+//! only from configurations that the members have agreed on. Gossip merely supplies the addresses of nodes
+//! and proof that a process has exited. Reads and writes do not go through the consensus. They only check
+//! that the node holds a lease.
 //!
-//! There is one message, the [`Report`], which is a node's state. Each node exchanges it with each other
-//! one four times a second, and at once when it changes. Reports may be lost, repeated or late.
+//! # Terms
 //!
-//! # Leases
+//! | term | meaning |
+//! |---|---|
+//! | configuration | The list of voting members at one time ([`Configuration`]). |
+//! | epoch | The period in which one configuration is in force. Each decision starts the next epoch. |
+//! | era | A series of epochs. A new era starts when consensus starts or an operator overrides a majority. |
+//! | voter | The random id under which a node votes ([`Voter`]). |
+//! | quorum | Enough members to choose the next configuration, normally a majority. |
+//! | grant | One member's promise not to help remove another member for the next [`LEASE_MS`]. |
+//! | lease | The right to serve requests. A node has it while it holds grants from a majority. |
+//! | absent member | A removed member that may return, and may hold the only replicas of some keys. |
+//! | dormant | Consensus is not in use, and the store takes its members from gossip. |
 //!
-//! A reply may *grant* a lease. A node serves for [`LEASE_MS`] after it asked for grants that more than
-//! half of the members gave. No node learns of a configuration without it before that time is over:
+//! The public fields and methods use shorter words: a `seat` is a [`VotingMember`], a `stamp` is a
+//! [`ConfigurationId`], a `synod` is a [`PaxosState`], `fates` are [`ExitStatuses`], and a `standing` is a
+//! [`LeaseStatus`].
 //!
-//! 1. A member that has accepted a successor grants nothing more, not even to itself.
-//! 2. If the successor drops nodes, its vote counts only after its grants to them have expired. Every quorum
-//!    shares a member with every majority, so their leases of this epoch have expired then.
-//! 3. A member that learns a configuration, or starts, acts as if it had just granted to all. That covers
-//!    the leases of earlier epochs, and what it has forgotten.
+//! # Messages
 //!
-//! So a configuration takes effect as soon as it is known, and a join or a leave interrupts no lease.
-//! Clocks must run at the same rate within a tenth. What they show does not matter.
+//! There is only one message, the [`Report`], which contains the sender's whole state. Each node calls every
+//! other node with its report four times a second, and immediately when the report changes. The reply is the
+//! other node's report. Reports may be lost, duplicated or delayed without harm.
+//!
+//! The members choose each configuration with one instance of single-decree Paxos ([`PaxosState`]). The
+//! fields of a report take the place of the usual messages:
+//!
+//! | the report contains | it acts as |
+//! |---|---|
+//! | a promised ballot that the sender started | Paxos *prepare* |
+//! | a promised ballot that another member started | Paxos *promise* |
+//! | a configuration accepted in the sender's own ballot | Paxos *accept* |
+//! | an accepted configuration, and `vote_counts` | Paxos *accepted* |
+//! | a newer configuration than the receiver has | the announcement of a decision |
+//! | `grants`, in a reply | a grant to the caller |
+//!
+//! For example, A and B remove C after a partition has cut C off:
+//!
+//! ```text
+//! A                                     B                     C (cut off)
+//! |                                     |                     its lease expires, it stops serving
+//! |<------ C is unheard for 2.5 s ----->|
+//! |------- promised ballot 1 ---------->|
+//! |<------ promised ballot 1 -----------|
+//! |------- accepted {A, B} ------------>|
+//! |<------ accepted, vote counts -------|
+//! |------- configuration {A, B} ------->|
+//! ```
+//!
+//! # Why leases are safe
+//!
+//! A node may serve for [`LEASE_MS`] after it asked for grants that a majority of the members then gave.
+//! Three rules ensure that no configuration removes the node while that lease is still running:
+//!
+//! 1. A member that has accepted a next configuration gives no more grants, not even to itself.
+//! 2. If the next configuration removes nodes, a member's vote only counts once its grants to those nodes
+//!    have expired. Every quorum shares a member with every majority. So when a quorum of votes counts,
+//!    every lease that a removed node obtained in this epoch has expired.
+//! 3. A member that starts, or learns a new configuration, acts as if it had just given a grant to every
+//!    member. This covers leases from earlier epochs, and grants that it forgot in a restart.
+//!
+//! A configuration can therefore take effect as soon as a node learns it, and members that stay keep their
+//! leases while others join or leave. The rates of the clocks must differ by less than 10%. The clocks do
+//! not have to show the same time.
 //!
 //! # Identities
 //!
-//! A *voter* is a random number that lasts as long as its promises: with a data directory for good, without
-//! one as long as the process. Keys are held by a [`NodeId`](super::placement::NodeId), which lasts until
-//! the process ends or is dropped. A [`VotingMember`] has both.
+//! A [`VotingMember`] has two identities. It votes as a [`Voter`], which lasts as long as the node remembers
+//! its Paxos promises: permanently with a data directory, and until the process exits without one. It holds
+//! keys as a [`NodeId`](super::placement::NodeId), which lasts until the process exits or is removed from
+//! the configuration. A removed node has missed writes, so it joins again under a new `NodeId`.
 //!
-//! # Older programs
+//! # Nodes that do not support consensus
 //!
-//! A node without a configuration, or with one without seats, is *dormant*: its store follows gossip and
-//! the older [`quorum`](super::partitions::quorum). A settled placement whose members all send reports becomes the first
-//! configuration of an era. When an older program joins, the members choose to be dormant again.
+//! A node is *dormant* if it has no configuration, or a configuration without members. Its store then
+//! follows gossip, and uses the simpler [`quorum`](super::partitions::quorum) protocol of older versions.
+//! Once the store has settled in a placement whose members all send reports, that placement becomes the
+//! first configuration of a new era. When a node without consensus joins, the members vote to become dormant
+//! again.
 //!
 //! # Why not Raft
 //!
-//! A decision is needed only when nodes come and go, so a log and a leader would save nothing. A library
-//! would replace `synod`, the smallest part. Leases, identities, networks of one and two nodes and the
-//! operator's override would remain.
+//! A decision is needed only when nodes join or leave, so a log and a leader would save nothing. A Raft
+//! library would replace only `paxos`, which is the smallest part. We would still need leases, identities,
+//! support for clusters of one or two nodes, and the operator's override.
 //!
-//! Only `driver`, `agreement` and `file` know threads, clocks, sockets or disks.
+//! # Layout
+//!
+//! `core` makes all decisions, and takes time and randomness as arguments. Only `driver`, `agreement` and
+//! `file` use threads, clocks, sockets or disks.
 
 mod agreement;
 mod configuration;

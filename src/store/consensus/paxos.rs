@@ -1,45 +1,50 @@
 //! `PaxosState`: one member's state in single-decree Paxos (Lamport, "Paxos Made Simple", 2001).
 //!
-//! Members send their whole state in place of the four messages. A promise that arrives is a request to
-//! promise the same, and an accepted value is a request to accept it.
+//! Instead of the four Paxos messages, members send each other their whole state. The receiver treats the
+//! sender's promise as a request to promise the same ballot, and the sender's accepted value as a request to
+//! accept that value. A value is chosen once a quorum has accepted it in the same ballot.
 
 use super::configuration::Voter;
 
-/// Orders the attempts to choose. Only its voter gives it a value.
+/// Identifies and orders the attempts to choose a value. Only the voter that started a ballot may propose a
+/// value in it, so each ballot has at most one value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
-    /// 0 before the first attempt.
+    /// The number of the attempt. It is 0 before the first attempt.
     pub round: u64,
-    /// Who has begun it.
+    /// The member that started the ballot.
     pub voter: Voter,
 }
 
-/// What a member has promised and accepted. It must be saved before it is sent.
+/// What a member has promised and accepted. The state must be saved before it is sent to another member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PaxosState<V> {
-    /// It accepts nothing in a smaller ballot.
+    /// The highest ballot that the member has promised. It accepts no value from a lower ballot.
     pub promised: Ballot,
-    /// What it has accepted last.
+    /// The value that the member accepted last, with the ballot in which it was proposed.
     pub accepted: Option<(Ballot, V)>,
 }
 
 impl<V: Clone> PaxosState<V> {
-    /// Begins a ballot above all that this member knows.
+    /// Starts a ballot for `voter` that is higher than every ballot this member has seen.
     pub fn begin(&mut self, voter: Voter) {
         let round = self.promised.round + 1;
         self.promised = Ballot { round, voter };
     }
 
-    /// Accepts and promises what another member has, as far as its own promise allows.
+    /// Accepts the value that `other` has accepted, unless this member has promised a higher ballot. Then
+    /// promises the ballot that `other` has promised, if it is higher.
     pub fn follow(&mut self, other: &PaxosState<V>) {
+        // Accepting comes first, because the other member's newer promise would rule out its own value.
         if other.accepted_in() >= Some(self.promised) {
             self.accepted.clone_from(&other.accepted);
         }
         self.promised = self.promised.max(other.promised);
     }
 
-    /// Gives the ballot of `me` its value, if a quorum has promised it: the latest that one of them has
-    /// accepted, or else what is `wanted`.
+    /// Proposes a value by accepting it, if `me` started the current ballot and a quorum has promised that
+    /// ballot. The value is the latest one that a member of the quorum has accepted. If none of them has
+    /// accepted anything, the value is `wanted`.
     pub fn propose(
         &mut self,
         me: Voter,
@@ -48,21 +53,27 @@ impl<V: Clone> PaxosState<V> {
         wanted: Option<V>,
     ) {
         let ballot = self.promised;
+        // A ballot must never have two values, so only its owner proposes, and only once.
         if ballot.round == 0 || ballot.voter != me || self.accepted_in() == Some(ballot) {
             return;
         }
         let all = others.iter().copied().chain([(me, &*self)]);
         let (voters, states): (Vec<_>, Vec<_>) =
             all.filter(|(_, state)| state.promised == ballot).unzip();
+        if !is_quorum(&voters) {
+            return;
+        }
+        // An accepted value may already have been chosen without this member knowing. Proposing it again
+        // instead of `wanted` is what prevents two different values from being chosen.
         let accepted = states.iter().filter_map(|state| state.accepted.as_ref());
         let latest = accepted.max_by_key(|(ballot, _)| *ballot);
-        let value = latest.map(|(_, value)| value.clone()).or(wanted);
-        if let Some(value) = value.filter(|_| is_quorum(&voters)) {
+        if let Some(value) = latest.map(|(_, value)| value.clone()).or(wanted) {
             self.accepted = Some((ballot, value));
         }
     }
 
-    /// The value that this member has accepted, if a quorum of the `votes` has in the same ballot.
+    /// Returns the value that this member has accepted, if a quorum among `votes` has accepted it in the
+    /// same ballot.
     pub fn chosen(
         &self,
         votes: &[(Voter, &PaxosState<V>)],
@@ -76,7 +87,7 @@ impl<V: Clone> PaxosState<V> {
         is_quorum(&voters).then_some(value)
     }
 
-    /// The ballot of what it has accepted.
+    /// Returns the ballot in which this member last accepted a value.
     pub fn accepted_in(&self) -> Option<Ballot> {
         self.accepted.as_ref().map(|(ballot, _)| *ballot)
     }

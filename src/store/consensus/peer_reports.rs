@@ -1,54 +1,72 @@
-//! `PeerReports`: what other nodes have reported last, and when.
+//! `PeerReports`: the latest report from each other node, and when this node last had contact with it.
 
 use std::collections::BTreeMap;
 
 use super::configuration::{Configuration, ConfigurationId, MAX_VOTING_MEMBERS, Voter};
 use super::report::Report;
 
-/// A node is in contact if calls in both directions have succeeded within this time.
+/// Two nodes are *in contact* if calls in both directions have succeeded within this time.
 pub(super) const CONTACT_MS: u64 = 1_500;
 
-/// A member without contact for so long may be dropped. Longer than a grant binds, so that the votes for
-/// that count at once.
+/// A member may be removed after this long without contact. The time is longer than a grant binds its giver,
+/// so votes to remove a silent member normally count immediately.
 pub(super) const SILENCE_MS: u64 = 2_500;
+
+/// How a report reached this node.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Direction {
+    /// The other node called this node.
+    Request,
+    /// The other node answered a call from this node.
+    Reply,
+}
 
 #[derive(Debug)]
 struct Peer {
     report: Report,
+    /// When the peer last called this node.
     called_at: Option<u64>,
+    /// When the peer last answered a call from this node.
     replied_at: Option<u64>,
 }
 
-/// Times are milliseconds of this node's clock.
+/// The latest report of each voter. Times are milliseconds on this node's clock.
 #[derive(Debug, Default)]
 pub(super) struct PeerReports(BTreeMap<Voter, Peer>);
 
 impl PeerReports {
-    pub fn record(&mut self, now: u64, report: &Report, is_reply: bool) {
+    /// Stores `report` as its sender's latest report. A new sender is ignored if the table is full.
+    pub fn record(&mut self, now: u64, report: &Report, direction: Direction) {
         let voter = report.sender.voter;
-        let before = self.0.remove(&voter);
-        let (called_at, replied_at) = before.map_or((None, None), |p| (p.called_at, p.replied_at));
-        let peer = Peer {
-            report: report.clone(),
-            called_at: if is_reply { called_at } else { Some(now) },
-            // A process that ends takes no more calls.
-            replied_at: if is_reply || report.is_goodbye {
-                Some(now)
-            } else {
-                replied_at
-            },
+        let (mut called_at, mut replied_at) = match self.0.remove(&voter) {
+            Some(peer) => (peer.called_at, peer.replied_at),
+            None => (None, None),
         };
+        match direction {
+            Direction::Request => called_at = Some(now),
+            Direction::Reply => replied_at = Some(now),
+        }
+        // An exiting process does not accept calls, but it still votes in the calls that it makes. Its
+        // goodbye counts as a reply so that it stays in contact and can be part of a quorum.
+        if report.is_goodbye {
+            replied_at = Some(now);
+        }
         if self.0.len() < MAX_VOTING_MEMBERS {
+            let peer = Peer {
+                report: report.clone(),
+                called_at,
+                replied_at,
+            };
             self.0.insert(voter, peer);
         }
     }
 
-    /// Forgets the silent ones that the configuration does not know.
+    /// Forgets the nodes that have been silent for `SILENCE_MS` and are neither members nor absent members.
     pub fn prune(&mut self, now: u64, configuration: &Configuration) {
         self.0.retain(|voter, peer| {
             let heard_at = peer.called_at.max(peer.replied_at);
             heard_at.is_some_and(|at| now < at + SILENCE_MS)
-                || configuration.known().any(|seat| seat.voter == *voter)
+                || configuration.known().any(|member| member.voter == *voter)
         });
     }
 
@@ -60,20 +78,22 @@ impl PeerReports {
         self.0.values().map(|peer| &peer.report)
     }
 
-    /// Have calls to and from that voter succeeded within `time`?
-    pub fn has_contact(&self, now: u64, voter: Voter, time: u64) -> bool {
-        let at = self
+    /// Returns true if calls both to and from `voter` have succeeded in the last `within` milliseconds.
+    pub fn has_contact(&self, now: u64, voter: Voter, within: u64) -> bool {
+        // The older of the two times decides. A node that can call others but cannot be called is useless
+        // as a replica, and would never be removed if one direction were enough.
+        let contact_at = self
             .0
             .get(&voter)
             .and_then(|peer| peer.called_at.min(peer.replied_at));
-        at.is_some_and(|at| now < at + time)
+        contact_at.is_some_and(|at| now < at + within)
     }
 
-    /// The reports of those that are in contact, have that configuration, and go on.
-    pub fn current(&self, now: u64, stamp: ConfigurationId) -> impl Iterator<Item = &Report> {
+    /// Returns the reports of the nodes that are in contact, have the configuration `id`, and are not exiting.
+    pub fn current(&self, now: u64, id: ConfigurationId) -> impl Iterator<Item = &Report> {
         self.reports().filter(move |report| {
             let has_contact = self.has_contact(now, report.sender.voter, CONTACT_MS);
-            has_contact && report.stamp == stamp && !report.is_goodbye
+            has_contact && report.stamp == id && !report.is_goodbye
         })
     }
 }

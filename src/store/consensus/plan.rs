@@ -1,4 +1,6 @@
-//! `Plan`: which configuration a node wants next. Agreement and leases do not depend on what it wants.
+//! `Plan`: works out which configuration a node would like to have next.
+//!
+//! This is only policy. Paxos and the lease rules stay safe whichever configuration a node proposes.
 
 use std::collections::BTreeSet;
 
@@ -9,160 +11,204 @@ use super::report::Report;
 use crate::location::Location;
 use crate::store::placement::NodeId;
 
-/// What a node knows when it plans.
+/// The information from which a node plans the next configuration.
 pub(super) struct Plan<'a> {
     pub current: &'a Configuration,
+    /// This node's own report.
     pub own: &'a Report,
-    /// Its own report, and those of the nodes in contact that have the same configuration.
+    /// This node's own report, and the reports of all nodes that are in contact with it and have the same
+    /// configuration.
     pub reports: Vec<&'a Report>,
-    /// The nodes that gossip has on the ring.
+    /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
-    /// The placement in which its store is settled, if it is.
+    /// The placement in which this node's store is settled, or `None` if the store is not settled.
     pub settled: Option<&'a BTreeSet<NodeId>>,
-    /// A node on the ring runs a program without consensus.
-    pub has_older: bool,
+    /// True if a node on the ring runs a version without consensus.
+    pub has_older_nodes: bool,
 }
 
 impl Plan<'_> {
-    /// The first configuration of an era: the settled placement, if this node is its first member and all
-    /// others serve in it.
+    /// Returns the first configuration of a new era, which consists of the nodes of the settled placement.
+    /// Returns `None` unless this node is the first node of that placement and all its nodes serve in it.
     pub fn first(&self) -> Option<Configuration> {
         let (settled, me) = (self.settled?, &self.own.sender);
-        let is_whole = settled.iter().map(|node| &node.location).eq(self.ring);
-        if !is_whole || settled.first() != Some(&me.node) {
+        let covers_ring = settled.iter().map(|node| &node.location).eq(self.ring);
+        // There are no members yet who could vote. To avoid competing first configurations, only one node of
+        // the placement may create one.
+        if !covers_ring || settled.first() != Some(&me.node) {
             return None;
         }
-        let seat = |node: &NodeId| {
+        let mut members = Vec::new();
+        for node in settled {
+            // A node that has sent no report may not support consensus.
             let report = self
                 .reports
                 .iter()
                 .find(|report| report.sender.node == *node)?;
-            (report.served == *settled && !report.sender.is_leaving).then(|| report.sender.clone())
-        };
+            if report.served != *settled || report.sender.is_leaving {
+                return None;
+            }
+            members.push(report.sender.clone());
+        }
         Some(Configuration {
             stamp: ConfigurationId {
                 era: self.current.stamp.era + 1,
                 epoch: 0,
                 founder: me.voter,
             },
-            seats: settled.iter().map(seat).collect::<Option<_>>()?,
+            seats: members,
             absent: Vec::new(),
         })
     }
 
-    /// The successor with all changes that are due, if any is.
+    /// Returns the next configuration with all changes that are due, or `None` if nothing needs to change.
     pub fn next(&self) -> Option<Configuration> {
         let current = self.current;
-        let kept = current.seats.iter().filter_map(|seat| self.kept(seat));
-        let mut seats: Vec<VotingMember> = kept.collect();
-        self.admit(&mut seats);
-        // The last member does not leave before a node that is just joining can take its keys.
-        let is_new = |at: &Location| current.seats.iter().all(|seat| seat.node.location != *at);
-        let is_early = seats.iter().all(|seat| seat.is_leaving) && self.ring.iter().any(is_new);
-        if seats.is_empty() || is_early {
-            seats.clone_from(&current.seats);
+        let mut members: Vec<VotingMember> = current
+            .seats
+            .iter()
+            .filter_map(|member| self.carry_over(member))
+            .collect();
+        self.admit(&mut members);
+        // If gossip shows a node that is about to join, the last members postpone leaving. Otherwise they
+        // would exit with nobody to hand their keys to.
+        let is_joining = |at: &Location| {
+            current
+                .seats
+                .iter()
+                .all(|member| member.node.location != *at)
+        };
+        let leaves_too_early =
+            members.iter().all(|member| member.is_leaving) && self.ring.iter().any(is_joining);
+        // An empty list would mean that consensus is dormant, so the last members are never removed.
+        if members.is_empty() || leaves_too_early {
+            members.clone_from(&current.seats);
         }
-        let absent = self.absent(&seats);
-        if seats == current.seats && absent == current.absent {
-            if !self.has_older {
+        let absent = self.absent(&members);
+        if members == current.seats && absent == current.absent {
+            if !self.has_older_nodes {
                 return None;
             }
-            seats.clear();
+            // Becoming dormant does not wait for leases to expire. It is therefore proposed only when no
+            // other change, such as removing an unreachable member, is due.
+            members.clear();
         }
         Some(Configuration {
-            stamp: self.stamp(),
-            seats,
+            stamp: self.next_id(),
+            seats: members,
             absent,
         })
     }
 
-    fn fate(&self, seat: &VotingMember) -> Option<ExitStatus> {
-        self.own.fates.get(&seat.node).copied()
+    fn exit_status(&self, member: &VotingMember) -> Option<ExitStatus> {
+        self.own.fates.get(&member.node).copied()
     }
 
-    /// What becomes of a seat. None if it is dropped.
-    fn kept(&self, seat: &VotingMember) -> Option<VotingMember> {
+    /// Returns the entry for `member` in the next configuration, or `None` if the member is to be removed.
+    fn carry_over(&self, member: &VotingMember) -> Option<VotingMember> {
         let mut senders = self.reports.iter().map(|report| &report.sender);
-        let wanted = senders.find(|sender| sender.voter == seat.voter);
-        if let Some(restarted) = wanted.filter(|it| it.node.generation > seat.node.generation) {
-            let is_taken = |other: &VotingMember| {
-                other != seat && other.node.location == restarted.node.location
-            };
-            let mut running = self
-                .current
-                .seats
-                .iter()
-                .filter(|it| self.fate(it).is_none());
-            return (!running.any(is_taken)).then(|| restarted.clone());
+        let reported = senders.find(|sender| sender.voter == member.voter);
+        // A member that has restarted from its data directory stays, under its new `NodeId`.
+        if let Some(restarted) = reported
+            && restarted.node.generation > member.node.generation
+        {
+            // It may have restarted at another address, and two running members must not share an address.
+            let is_address_taken = self.current.seats.iter().any(|other| {
+                other != member
+                    && other.node.location == restarted.node.location
+                    && self.exit_status(other).is_none()
+            });
+            if is_address_taken {
+                return None;
+            }
+            return Some(restarted.clone());
         }
-        let accusers = self
+        if self.is_unheard_by_quorum(member) {
+            return None;
+        }
+        // When the whole cluster is being shut down, members with a data directory stay in the
+        // configuration after they exit. Any majority of them can then start the cluster again.
+        let is_shutting_down = self.reports.iter().all(|report| report.sender.is_leaving);
+        match self.exit_status(member) {
+            Some(ExitStatus::Lost | ExitStatus::Declared) => None,
+            Some(ExitStatus::Ended) if !is_shutting_down => None,
+            Some(ExitStatus::Ended) | None => Some(VotingMember {
+                is_leaving: member.is_leaving || reported.is_some_and(|sender| sender.is_leaving),
+                ..member.clone()
+            }),
+        }
+    }
+
+    /// Returns true if a quorum reports that it has lost contact with `member`. A single report is not
+    /// enough, because one broken link would then remove a healthy member.
+    fn is_unheard_by_quorum(&self, member: &VotingMember) -> bool {
+        let accusers: Vec<Voter> = self
             .reports
             .iter()
-            .filter(|report| report.unheard.contains(&seat.voter));
-        let accusers: Vec<Voter> = accusers.map(|report| report.sender.voter).collect();
-        let is_out_of_reach =
-            self.current
-                .is_quorum(self.own.sender.voter, &accusers, &self.own.fates);
-        // A network that is shut down keeps its seats: any majority of them can start it again.
-        let is_shut_down = self.reports.iter().all(|report| report.sender.is_leaving);
-        let has_ended = self
-            .fate(seat)
-            .is_some_and(|fate| fate > ExitStatus::Ended || !is_shut_down);
-        (!is_out_of_reach && !has_ended).then(|| VotingMember {
-            is_leaving: seat.is_leaving || wanted.is_some_and(|it| it.is_leaving),
-            ..seat.clone()
-        })
+            .filter(|report| report.unheard.contains(&member.voter))
+            .map(|report| report.sender.voter)
+            .collect();
+        self.current
+            .is_quorum(self.own.sender.voter, &accusers, &self.own.fates)
     }
 
-    /// Adds nodes that want a seat: so few that they do not take the majority with them if they vanish.
-    fn admit(&self, seats: &mut Vec<VotingMember>) {
-        let limit = match seats.len() {
+    /// Adds the nodes that want to join to `members`.
+    fn admit(&self, members: &mut Vec<VotingMember>) {
+        // The existing members must remain a majority, so that the cluster keeps its quorum if all the new
+        // nodes disappear again. A single member is the exception, because it could otherwise never grow.
+        let limit = match members.len() {
             0 => MAX_VOTING_MEMBERS,
             kept => (2 * kept - 1).clamp(2, MAX_VOTING_MEMBERS),
         };
         for joiner in self.reports.iter().map(|report| &report.sender) {
-            let is_awaited = self
+            let was_absent = self
                 .current
                 .absent
                 .iter()
-                .any(|seat| seat.voter == joiner.voter);
+                .any(|member| member.voter == joiner.voter);
             let is_new = self.current.seat(joiner.voter).is_none()
-                && seats
+                && members
                     .iter()
-                    .all(|seat| seat.node.location != joiner.node.location);
-            if is_new && seats.len() < limit && (is_awaited || !joiner.is_leaving) {
-                seats.push(joiner.clone());
+                    .all(|member| member.node.location != joiner.node.location);
+            // An absent member is admitted even if it is leaving, because it may have keys to hand over.
+            if is_new && members.len() < limit && (was_absent || !joiner.is_leaving) {
+                members.push(joiner.clone());
             }
         }
     }
 
-    /// Who is absent beside these seats.
-    fn absent(&self, seats: &[VotingMember]) -> Vec<VotingMember> {
+    /// Returns the absent members of a next configuration that has these `members`.
+    fn absent(&self, members: &[VotingMember]) -> Vec<VotingMember> {
         let current = self.current;
         let placement = current.placement();
         let is_settled = self.settled == Some(&placement) && !placement.is_empty();
-        let earlier = current.absent.iter().filter(|_| !is_settled);
-        let absent = current.seats.iter().chain(earlier).filter(|seat| {
-            self.fate(seat) < Some(ExitStatus::Lost)
-                && seats.iter().all(|it| it.voter != seat.voter)
+        // Once the store has settled, the members hold every key, and nodes that were removed earlier are
+        // not needed any more.
+        let still_needed: &[VotingMember] = if is_settled { &[] } else { &current.absent };
+        let absent = current.seats.iter().chain(still_needed).filter(|former| {
+            let may_return = self.exit_status(former) < Some(ExitStatus::Lost);
+            may_return && members.iter().all(|member| member.voter != former.voter)
         });
         absent.take(MAX_VOTING_MEMBERS).cloned().collect()
     }
 
-    /// A majority that was declared gone may have chosen something else. A new era overrules that.
-    fn stamp(&self) -> ConfigurationId {
-        let Configuration { stamp, seats, .. } = self.current;
-        let declared = seats
+    /// Returns the id of the next configuration.
+    fn next_id(&self) -> ConfigurationId {
+        let (id, members) = (self.current.stamp, &self.current.seats);
+        let declared = members
             .iter()
-            .filter(|seat| self.fate(seat) == Some(ExitStatus::Declared));
-        let epoch = stamp.epoch + 1;
-        match 2 * declared.count() > seats.len() {
-            true => ConfigurationId {
-                era: stamp.era + 1,
+            .filter(|member| self.exit_status(member) == Some(ExitStatus::Declared));
+        let epoch = id.epoch + 1;
+        // A majority that was declared gone may have chosen other configurations that this node has not
+        // seen. A new era ranks above all of them, so the operator's decision wins if those members return.
+        if 2 * declared.count() > members.len() {
+            ConfigurationId {
+                era: id.era + 1,
                 epoch,
                 founder: self.own.sender.voter,
-            },
-            false => ConfigurationId { epoch, ..*stamp },
+            }
+        } else {
+            ConfigurationId { epoch, ..id }
         }
     }
 }

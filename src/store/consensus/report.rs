@@ -1,4 +1,4 @@
-//! `Report`: the one message, a request as well as a reply.
+//! `Report`: the only message of the consensus protocol. It serves as both the request and the reply.
 
 use std::collections::BTreeSet;
 
@@ -6,29 +6,30 @@ use super::configuration::{Configuration, ConfigurationId, ExitStatuses, Voter, 
 use super::paxos::PaxosState;
 use crate::store::placement::NodeId;
 
-/// The state of a node. What it says of votes, fates and grants holds for the configuration of its stamp.
+/// The consensus state of the sending node. The vote, the exit statuses and the grant apply only to the
+/// configuration whose id is `stamp`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The seat that the sender has or wants.
+    /// The sender as a member. If it is not a member yet, this is the entry that it asks to have added.
     pub sender: VotingMember,
-    /// The generation by which gossip knows its process.
+    /// The generation by which gossip knows the sender's process.
     pub gossip_generation: i64,
-    /// Its process ends. It serves and proposes no more.
+    /// True if the sender is exiting. It still votes, but it does not serve requests or make proposals.
     pub is_goodbye: bool,
-    /// The stamp of its configuration.
+    /// The id of the sender's configuration.
     pub stamp: ConfigurationId,
-    /// That configuration, unless the receiver is known to have it.
+    /// The sender's configuration. It is left out if the receiver is known to have it.
     pub configuration: Option<Configuration>,
-    /// Its vote on the next one.
+    /// The sender's vote on the next configuration.
     pub synod: PaxosState<Configuration>,
-    /// Its grants have expired to all whom the accepted configuration drops.
+    /// True once the sender's grants have expired for all members that its accepted configuration removes.
     pub vote_counts: bool,
-    /// The members with which it has had no contact for long.
+    /// The members with which the sender has had no contact for so long that it wants them removed.
     pub unheard: Vec<Voter>,
-    /// What it knows of the end of members.
+    /// The members that the sender knows to have exited or to have been declared gone.
     pub fates: ExitStatuses,
-    /// The last placement in which it has served, while it is dormant.
+    /// While the sender is dormant, the last placement in which it served. Empty otherwise.
     pub served: BTreeSet<NodeId>,
-    /// In a reply: it grants a lease to the caller.
+    /// True in a reply if the sender gives the caller a grant towards its lease.
     pub grants: bool,
 }

@@ -1,4 +1,5 @@
-//! What the core exchanges with its own node: what it is told, what it must save, what it has decided.
+//! The data that the consensus core exchanges with the rest of its node: its input (`LocalView`), the state
+//! that must be saved (`Promises`), and its result (`LeaseStatus`).
 
 use std::collections::BTreeSet;
 
@@ -7,47 +8,47 @@ use super::paxos::PaxosState;
 use crate::location::Location;
 use crate::store::placement::NodeId;
 
-/// What gossip and the store know.
+/// What gossip and the store on this node currently know. The core receives it with every tick.
 #[derive(Debug, Clone, Default)]
 pub struct LocalView {
     /// The generation by which gossip knows this process.
     pub generation: i64,
-    /// This node was told to leave.
+    /// True if this node has been asked to leave the cluster.
     pub is_leaving: bool,
-    /// The nodes on the ring, without legacy nodes.
+    /// The nodes on the ring, excluding legacy nodes.
     pub ring: BTreeSet<Location>,
-    /// The processes that are proven to have ended, by the generations of gossip.
+    /// The processes that are proven to have exited, each identified by its address and gossip generation.
     pub ended: Vec<(Location, i64)>,
-    /// The current placement, if the store serves in it.
+    /// The current placement, or `None` if the store is not serving requests in it.
     pub serving: Option<BTreeSet<NodeId>>,
-    /// The store is settled in that placement.
+    /// True if the store has finished rebalancing to the current placement.
     pub is_settled: bool,
 }
 
-/// What must be on disk before a node with a directory sends a report or acts on its standing.
+/// The state that a node with a data directory must save before it sends a report or uses its lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Promises {
-    /// Who has given them.
+    /// The voter that made these promises.
     pub voter: Voter,
-    /// The generation with which it holds keys.
+    /// The generation of the `NodeId` under which the node holds keys.
     pub generation: i64,
-    /// The latest that it knows.
+    /// The newest configuration that the node knows.
     pub configuration: Configuration,
-    /// Its vote on the next one.
+    /// The node's vote on the next configuration.
     pub synod: PaxosState<Configuration>,
 }
 
-/// What the store acts on.
+/// The result of the consensus for the store: who the members are, and how long this node may serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// As whom this process holds keys, or will when it has a seat.
+    /// The identity under which this process holds keys, or will hold them once it is a member.
     pub me: NodeId,
-    /// The members.
+    /// The current configuration.
     pub configuration: Configuration,
-    /// Until when it may serve, in milliseconds of its clock.
+    /// When this node's lease expires, in milliseconds on the consensus clock.
     pub lease_until: u64,
-    /// The members out of reach, if this node has stopped for lack of a quorum.
+    /// The unreachable members, if this node has stopped serving for lack of a quorum. Empty otherwise.
     pub awaited: Vec<Location>,
-    /// It is a member, or the members may need its keys.
+    /// True if this node is a member, or an absent member whose keys the cluster may still need.
     pub is_needed: bool,
 }

@@ -1,140 +1,207 @@
-//! An epoch at one node, from learning its configuration to choosing the next.
+//! The course of one epoch on a node: adopting a configuration, granting leases, and choosing the next one.
 
 use super::Core;
 use crate::store::consensus::configuration::{Configuration, Voter, VotingMember};
 use crate::store::consensus::leases::Leases;
 use crate::store::consensus::paxos::PaxosState;
 use crate::store::consensus::plan::Plan;
+use crate::store::consensus::report::Report;
 
-/// How long a member waits for each one before it to propose, and for each round so far to end.
+/// The unit of the delay before a member starts a ballot. A member waits one turn for each member with a
+/// smaller voter id, and one turn for each round that has been started in this epoch.
 const TURN_MS: u64 = 200;
 
-/// The most turns that it waits for either reason.
+/// The limit on the turns that a member waits for other members, and also on the turns for earlier rounds.
 const MAX_TURNS: u64 = 8;
 
 impl Core {
-    /// Gives up a configuration that cannot choose a successor.
+    /// Switches to a dormant configuration without a vote. This is used when the members of the current
+    /// configuration are unable to choose a successor.
     pub(super) fn become_dormant(&mut self, now: u64) {
-        let mut stamp = self.configuration.stamp;
-        stamp.epoch += 1;
+        // The higher epoch makes the other nodes adopt the dormant configuration when they see it.
+        let mut id = self.configuration.stamp;
+        id.epoch += 1;
         self.learn(
             now,
             Configuration {
-                stamp,
+                stamp: id,
                 ..Configuration::default()
             },
         );
     }
 
-    /// Begins the epoch of that configuration.
+    /// Adopts the configuration `next` and starts its epoch.
     pub(super) fn learn(&mut self, now: u64, next: Configuration) {
         let (before, me) = (&self.configuration, &mut self.me.node);
         if !next.contains(me) {
             self.lease_until = 0;
-            // It may have been a member in an epoch of which it has not heard.
+            // If this node has missed an epoch, it may have been added and removed without knowing it.
             let has_skipped = !before.is_dormant() && next.stamp.epoch != before.stamp.epoch + 1;
+            // The cluster has continued without this node, so its keys may be stale, and the others regard
+            // its `NodeId` as gone. With a new generation it joins as a new replica and catches up.
             if before.contains(me) || has_skipped || !self.served.is_empty() {
-                me.generation = self.sight.generation.max(me.generation.saturating_add(1));
+                me.generation = self.view.generation.max(me.generation.saturating_add(1));
             }
         }
-        self.fates
-            .retain(|node, _| next.known().any(|seat| seat.node == *node));
+        self.exit_statuses
+            .retain(|node, _| next.known().any(|member| member.node == *node));
+        // A node that was not a member until now must listen for a while before it calls others silent.
         if before.is_dormant() || !before.contains(me) {
-            self.cut_off_at = now;
+            self.lacked_quorum_at = now;
         }
+        // Placements come from gossip again, so this node must use the generation that gossip knows.
         if next.is_dormant() {
-            me.generation = self.sight.generation;
+            me.generation = self.view.generation;
         }
         self.configuration = next;
-        self.synod = PaxosState::default();
+        self.paxos = PaxosState::default();
+        // Leases from the previous epoch are still running. A new `Leases` treats every member as having
+        // just received a grant, so that the next decision cannot cut such a lease short.
         self.leases = Leases::new(now);
         self.served.clear();
-        self.due = None;
+        self.waiting = None;
     }
 
+    /// Gives a grant to the member `to` if that is allowed. Returns true if the grant was given.
     pub(super) fn grant(&mut self, now: u64, to: &VotingMember) -> bool {
-        let grants = self.synod.accepted.is_none()
-            && self.configuration.seat(self.me.voter).is_some()
-            && self
-                .configuration
-                .seat(to.voter)
-                .is_some_and(|seat| seat.node == to.node);
-        if grants {
-            self.leases.give(now, to.voter);
+        // Once this node has accepted a next configuration, others may count its vote at any moment. A
+        // later grant could extend the lease of a member that the vote removes.
+        let may_grant =
+            self.paxos.accepted.is_none() && self.configuration.seat(self.me.voter).is_some();
+        // A restarted member has the same voter but a new `NodeId`. It gets no lease until a configuration
+        // includes that `NodeId`.
+        let is_member = self
+            .configuration
+            .seat(to.voter)
+            .is_some_and(|member| member.node == to.node);
+        if !may_grant || !is_member {
+            return false;
         }
-        grants
+        self.leases.give(now, to.voter);
+        true
     }
 
-    /// Takes the steps that are possible now.
+    /// Makes all the progress that is possible now: works on the next decision, and renews the lease.
     pub(super) fn advance(&mut self, now: u64, random: u64) {
+        // The others treat a goodbye as proof of an exit and do not wait for this node's lease to expire.
+        // So it must never obtain a lease again.
         if self.has_said_goodbye {
             return;
         }
         if let Some(next) = self.decide(now, random) {
             self.learn(now, next);
         }
+        // This node is part of its own majority, and the same rules apply to its grant to itself.
         if self.grant(now, &self.me.clone()) {
             self.leases.receive(now, self.me.voter);
         }
+        // A new epoch starts without grants. Taking the maximum keeps the earlier lease running meanwhile.
         self.lease_until = self.lease_until.max(self.leases.until(&self.configuration));
     }
 
-    /// Works towards the next configuration. Returns it when it is chosen.
+    /// Works towards the next configuration, and returns it once it has been chosen.
     fn decide(&mut self, now: u64, random: u64) -> Option<Configuration> {
-        let (own, me, current) = (self.report(now), self.me.voter, &self.configuration);
-        let plan = Plan {
-            current,
-            own: &own,
-            reports: self
-                .peers
-                .current(now, current.stamp)
-                .chain([&own])
-                .collect(),
-            ring: &self.sight.ring,
-            settled: self
-                .sight
-                .serving
-                .as_ref()
-                .filter(|_| self.sight.is_settled),
-            has_older: !self.older.is_empty(),
-        };
+        let (me, current) = (self.me.voter, &self.configuration);
+        let own_report = self.report(now);
+        let plan = self.plan(now, &own_report);
         if current.is_dormant() {
             return plan.first();
         }
-        let is_quorum = |voters: &[Voter]| current.is_quorum(me, voters, &self.fates);
         let voters = plan.reports.iter().map(|report| report.sender.voter);
-        let mut before_me = voters.filter(|voter| *voter < me);
+        let mut smaller_voters = voters.filter(|voter| *voter < me);
         if current.seat(me).is_none() {
-            // When all members were declared gone, the first of the other nodes goes on.
-            return (is_quorum(&[]) && before_me.next().is_none()).then(|| plan.next())?;
+            // Only members vote. But if an operator has declared all of them gone, nobody is left to vote,
+            // so the remaining node with the smallest voter id decides alone.
+            let are_all_gone = current.is_quorum(me, &[], &self.exit_statuses);
+            if are_all_gone && smaller_voters.next().is_none() {
+                return plan.next();
+            }
+            return None;
         }
-        let (wanted, ballot) = (plan.next(), self.synod.promised);
-        let is_due = (wanted.is_some() || self.synod.accepted.is_some()) && self.reached_at == now;
-        let due = self
-            .due
-            .filter(|(known, _)| *known == ballot)
-            .unwrap_or((ballot, now));
-        self.due = is_due.then_some(due);
-        let rank = before_me
+        let wanted = plan.next();
+        let rank = smaller_voters
             .filter(|voter| current.seat(*voter).is_some())
             .count() as u64;
-        let delay = (rank.min(MAX_TURNS) + ballot.round.min(MAX_TURNS)) * TURN_MS;
-        if is_due && now >= due.1 + delay + random % (delay + 1) {
-            self.synod.begin(me);
+        // An accepted configuration must be carried through even if the reason for it has disappeared,
+        // because this node gives no grants until the epoch ends.
+        let needs_decision = wanted.is_some() || self.paxos.accepted.is_some();
+        // Without a quorum a ballot cannot succeed, and would only drive the round number up.
+        if needs_decision && self.had_quorum_at == now {
+            self.begin_ballot_in_turn(now, rank, random);
+        } else {
+            self.waiting = None;
         }
-        let reports = || {
-            self.peers
-                .reports()
-                .filter(|report| report.stamp == current.stamp)
+        self.propose_and_count_votes(now, wanted)
+    }
+
+    /// Collects the information from which the next configuration is planned.
+    fn plan<'a>(&'a self, now: u64, own_report: &'a Report) -> Plan<'a> {
+        let settled = if self.view.is_settled {
+            self.view.serving.as_ref()
+        } else {
+            None
         };
-        let others: Vec<_> = reports().map(|it| (it.sender.voter, &it.synod)).collect();
-        self.synod.propose(me, &others, is_quorum, wanted);
-        let votes = reports()
-            .filter(|it| it.vote_counts)
-            .map(|it| (it.sender.voter, &it.synod));
-        let votes: Vec<_> = votes
-            .chain(self.vote_counts(now).then_some((me, &self.synod)))
+        let peer_reports = self.peers.current(now, self.configuration.stamp);
+        Plan {
+            current: &self.configuration,
+            own: own_report,
+            reports: peer_reports.chain([own_report]).collect(),
+            ring: &self.view.ring,
+            settled,
+            has_older_nodes: !self.older_nodes.is_empty(),
+        }
+    }
+
+    /// Starts a ballot if this node has waited long enough for other members to reach a decision. `rank` is
+    /// the number of reachable members that have a smaller voter id.
+    fn begin_ballot_in_turn(&mut self, now: u64, rank: u64, random: u64) {
+        // The wait starts again with every higher ballot, to give that ballot time to finish.
+        let ballot = self.paxos.promised;
+        let since = match self.waiting {
+            Some((awaited_ballot, since)) if awaited_ballot == ballot => since,
+            _ => now,
+        };
+        self.waiting = Some((ballot, since));
+        // Members that propose at the same time cancel each other's ballots, possibly forever. So they take
+        // turns, back off with each round, and add jitter. The first member starts round 1 without delay.
+        let delay = (rank.min(MAX_TURNS) + ballot.round.min(MAX_TURNS)) * TURN_MS;
+        if now >= since + delay + random % (delay + 1) {
+            self.paxos.begin(self.me.voter);
+        }
+    }
+
+    /// Proposes a configuration if a quorum has promised this node's ballot. Returns the configuration that
+    /// this node has accepted, once a quorum has voted for it.
+    fn propose_and_count_votes(
+        &mut self,
+        now: u64,
+        wanted: Option<Configuration>,
+    ) -> Option<Configuration> {
+        let (me, current) = (self.me.voter, &self.configuration);
+        let is_quorum = |voters: &[Voter]| current.is_quorum(me, voters, &self.exit_statuses);
+        // Each epoch has its own instance of Paxos, so reports from other epochs are ignored. The sender
+        // does not have to be in contact, because a promise or a vote stays valid once it is given.
+        let reports: Vec<&Report> = self
+            .peers
+            .reports()
+            .filter(|report| report.stamp == current.stamp)
             .collect();
-        self.synod.chosen(&votes, is_quorum).cloned()
+        let others: Vec<_> = reports
+            .iter()
+            .map(|report| (report.sender.voter, &report.synod))
+            .collect();
+        self.paxos.propose(me, &others, is_quorum, wanted);
+
+        // Accepting is not enough for a vote to count. The voter's grants to the members that are being
+        // removed must have expired too, or those members could still be serving after the decision.
+        let mut votes: Vec<_> = reports
+            .iter()
+            .filter(|report| report.vote_counts)
+            .map(|report| (report.sender.voter, &report.synod))
+            .collect();
+        if self.vote_counts(now) {
+            votes.push((me, &self.paxos));
+        }
+        self.paxos.chosen(&votes, is_quorum).cloned()
     }
 }

@@ -1,4 +1,4 @@
-//! What a `Core` is told: that time has passed, a request, a reply, or the word of an operator.
+//! The inputs of a `Core`: clock ticks, requests and replies from other nodes, and commands of an operator.
 
 use std::collections::BTreeSet;
 
@@ -7,45 +7,40 @@ use crate::location::Location;
 use crate::store::consensus::configuration::{
     Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
 };
-use crate::store::consensus::peer_reports::CONTACT_MS;
+use crate::store::consensus::peer_reports::{CONTACT_MS, Direction};
 use crate::store::consensus::report::Report;
 use crate::store::consensus::state::LocalView;
 use crate::store::placement::NodeId;
 
-/// How long calls wait at a member that has lost its quorum, before they are refused at once. It refuses
-/// before the others go on, but not just because it was paused.
+/// How long a member that has lost its quorum lets requests wait before it starts to refuse them.
+///
+/// This is short enough that the member refuses requests before the majority continues without it, and long
+/// enough that a member that was merely paused can make contact again first.
 const PATIENCE_MS: u64 = 500;
 
 impl Core {
-    /// Takes what gossip and the store know, and does what is due. To be called many times a second.
-    pub fn tick(&mut self, now: u64, sight: LocalView, random: u64) {
-        self.me.is_leaving |= sight.is_leaving;
+    /// Updates the core with what gossip and the store know, and takes any step that is due. The caller must
+    /// call this many times a second.
+    pub fn tick(&mut self, now: u64, view: LocalView, random: u64) {
+        self.me.is_leaving |= view.is_leaving;
         if self.configuration.is_dormant() {
-            self.me.node.generation = sight.generation;
-            if let Some(placement) = &sight.serving {
+            self.me.node.generation = view.generation;
+            if let Some(placement) = &view.serving {
                 self.served.clone_from(placement);
             }
         }
-        for seat in self.configuration.known() {
-            let report = self
-                .peers
-                .report_of(seat.voter)
-                .filter(|it| it.sender.node == seat.node);
-            let process = report.map(|it| (seat.node.location.clone(), it.gossip_generation));
-            if process.is_some_and(|process| sight.ended.contains(&process)) {
-                raise(&mut self.fates, seat, seat.fate_at_exit());
-            }
-        }
-        self.older.retain(|location| sight.ring.contains(location));
+        self.note_proven_exits(&view);
+        self.older_nodes
+            .retain(|location| view.ring.contains(location));
         self.peers.prune(now, &self.configuration);
-        self.sight = sight;
+        self.view = view;
         self.note_contact(now);
         self.advance(now, random);
     }
 
-    /// Replies to a request.
+    /// Handles another node's report and returns the reply, which may grant a lease.
     pub fn on_request(&mut self, now: u64, request: &Report, random: u64) -> Report {
-        self.take(now, request, false);
+        self.merge_report(now, request, Direction::Request);
         self.advance(now, random);
         let is_behind = request.stamp < self.configuration.stamp;
         Report {
@@ -55,7 +50,7 @@ impl Core {
         }
     }
 
-    /// Takes the reply to a request that was made at that time.
+    /// Handles the reply to `request`, which this node sent at the time `asked_at`.
     pub fn on_reply(
         &mut self,
         now: u64,
@@ -64,14 +59,18 @@ impl Core {
         random: u64,
     ) {
         let sender = &reply.sender;
-        self.take(now, reply, true);
-        let stamp = self.configuration.stamp;
-        if reply.grants && reply.stamp == stamp && request.sender.node == self.me.node {
+        self.merge_report(now, reply, Direction::Reply);
+        let current_id = self.configuration.stamp;
+        // A grant is valid only for the epoch in which it was given, and for the generation that asked.
+        if reply.grants && reply.stamp == current_id && request.sender.node == self.me.node {
+            // The grant counts from the request. The reply may have been delayed, or this process paused,
+            // for so long that the sender already regards the grant as expired.
             self.leases.receive(asked_at, sender.voter);
         }
-        // The members were there before the request, so another process at their address came after them.
-        if request.stamp == stamp {
-            self.note_successor(sender);
+        // If this node already had the configuration when it sent the request, the reply is newer than the
+        // configuration. Otherwise it might come from a process that ran before the current members did.
+        if request.stamp == current_id {
+            self.note_replaced_members(sender);
             if declines(&self.configuration, sender.voter, &reply.served) {
                 self.become_dormant(now);
             }
@@ -79,110 +78,145 @@ impl Core {
         self.advance(now, random);
     }
 
-    /// The program at that location does not know this request. It is not called again until it calls.
+    /// Records that the node at `location` runs a version without consensus. This node stops sending reports
+    /// to that address until a report arrives from there.
     pub fn on_older_program(&mut self, now: u64, location: &Location) {
-        self.older.insert(location.clone());
-        let seats = &self.configuration.seats;
-        let replaced = seats
+        self.older_nodes.insert(location.clone());
+        let members = &self.configuration.seats;
+        let downgraded = members
             .iter()
-            .filter(|it| self.older.contains(&it.node.location));
-        // No majority is left that could grant or decide.
-        if !seats.is_empty() && 2 * replaced.count() >= seats.len() {
+            .filter(|member| self.older_nodes.contains(&member.node.location));
+        // Normally the members vote to become dormant. If half of them have been replaced by older
+        // versions, no majority is left to vote or to grant leases, and the store would stop forever.
+        if !members.is_empty() && 2 * downgraded.count() >= members.len() {
             self.become_dormant(now);
         }
     }
 
-    /// An operator says that the member at that location never returns. False if none is out of reach there.
+    /// Records an operator's declaration that the member at `location` will never return. Returns false, and
+    /// does nothing, if there is no unreachable member at that address.
     pub fn declare_gone(&mut self, now: u64, location: &Location) -> bool {
-        let there = self
-            .configuration
-            .known()
-            .filter(|it| it.node.location == *location);
-        let gone: Vec<&VotingMember> = there
-            .filter(|seat| !self.reaches(now, seat, CONTACT_MS))
-            .collect();
-        gone.iter()
-            .for_each(|seat| raise(&mut self.fates, seat, ExitStatus::Declared));
-        !gone.is_empty()
+        let mut is_declared = false;
+        for member in self.configuration.known() {
+            if member.node.location == *location && !self.reaches(now, member, CONTACT_MS) {
+                record_exit(&mut self.exit_statuses, member, ExitStatus::Declared);
+                is_declared = true;
+            }
+        }
+        is_declared
     }
 
-    /// The process ends. It only votes from now on, so that the others can drop it.
+    /// Gives up the lease because this process is about to exit. From here on the node only votes, so that
+    /// the other members still have a quorum with which to remove it.
     pub fn say_goodbye(&mut self) {
         self.has_said_goodbye = true;
         self.lease_until = 0;
     }
 
-    fn note_contact(&mut self, now: u64) {
-        let seats = self.configuration.seats.iter();
-        let reached = seats.filter(|seat| self.reaches(now, seat, CONTACT_MS));
-        let reached: Vec<Voter> = reached.map(|seat| seat.voter).collect();
-        match self
-            .configuration
-            .is_quorum(self.me.voter, &reached, &self.fates)
-        {
-            true => (self.reached_at, self.refuses_at) = (now, None),
-            false => {
-                self.cut_off_at = now;
-                // A node that joins needs time to make contact.
-                let patience = if self.lease_until == 0 {
-                    CONTACT_MS
-                } else {
-                    PATIENCE_MS
-                };
-                self.refuses_at.get_or_insert(now + patience);
+    /// Records the exit of every member whose process gossip has proven to have exited.
+    fn note_proven_exits(&mut self, view: &LocalView) {
+        for member in self.configuration.known() {
+            // Gossip may know the process by another generation than the configuration does. Only the
+            // member's own report links the two. The address alone could refer to an earlier process.
+            let Some(report) = self.peers.report_of(member.voter) else {
+                continue;
+            };
+            let process = (member.node.location.clone(), report.gossip_generation);
+            if report.sender.node == member.node && view.ended.contains(&process) {
+                record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
     }
 
-    /// Takes over what a request or a reply says.
-    fn take(&mut self, now: u64, report: &Report, is_reply: bool) {
+    /// Records whether this node is in contact with a quorum. If it is not, sets the time at which the node
+    /// starts to refuse requests.
+    fn note_contact(&mut self, now: u64) {
+        let reached: Vec<Voter> = self
+            .configuration
+            .seats
+            .iter()
+            .filter(|member| self.reaches(now, member, CONTACT_MS))
+            .map(|member| member.voter)
+            .collect();
+        if self
+            .configuration
+            .is_quorum(self.me.voter, &reached, &self.exit_statuses)
+        {
+            self.had_quorum_at = now;
+            self.refuses_at = None;
+            return;
+        }
+        self.lacked_quorum_at = now;
+        // A node that has not had a lease yet is still joining, and needs more time to make contact.
+        let patience = if self.lease_until == 0 {
+            CONTACT_MS
+        } else {
+            PATIENCE_MS
+        };
+        self.refuses_at.get_or_insert(now + patience);
+    }
+
+    /// Merges another node's report into this node's state.
+    fn merge_report(&mut self, now: u64, report: &Report, direction: Direction) {
         let sender = &report.sender;
+        // A node can reach itself under another address, and must not count itself as a second voter.
         if sender.voter == self.me.voter {
             return;
         }
+        // This comes before the report is recorded. Otherwise the first reports after a pause would restore
+        // contact, and this node would never notice that it had been cut off.
         self.note_contact(now);
-        self.older.remove(&sender.node.location);
-        self.peers.record(now, report, is_reply);
-        if let Some(later) = &report.configuration
-            && later.stamp > self.configuration.stamp
-            && !declines(later, self.me.voter, &self.served)
+        self.older_nodes.remove(&sender.node.location);
+        self.peers.record(now, report, direction);
+        if let Some(newer) = &report.configuration
+            && newer.stamp > self.configuration.stamp
+            && !declines(newer, self.me.voter, &self.served)
         {
-            self.learn(now, later.clone());
+            self.learn(now, newer.clone());
         }
+        // Votes and exit statuses apply only to the sender's own epoch.
         if report.stamp != self.configuration.stamp {
             return;
         }
-        for seat in self.configuration.known() {
-            if let Some(fate) = report.fates.get(&seat.node) {
-                raise(&mut self.fates, seat, *fate);
+        for member in self.configuration.known() {
+            if let Some(status) = report.fates.get(&member.node) {
+                record_exit(&mut self.exit_statuses, member, *status);
             }
-            if seat.voter == sender.voter && report.is_goodbye {
-                raise(&mut self.fates, seat, seat.fate_at_exit());
+            if member.voter == sender.voter && report.is_goodbye {
+                record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
+        // Only members promise and accept.
         if self.configuration.seat(self.me.voter).is_some() {
-            self.synod.follow(&report.synod);
+            self.paxos.follow(&report.synod);
         }
     }
 
-    /// This process has started after those of the configuration, or is one of them.
-    fn note_successor(&mut self, process: &VotingMember) {
-        for seat in self.configuration.known() {
-            if seat.voter != process.voter && seat.node.location == process.node.location {
-                raise(&mut self.fates, seat, seat.fate_at_exit());
+    /// Records the exit of every member whose address has been taken over by the process `responder`.
+    ///
+    /// The caller must know that `responder` was running after the current configuration was chosen. Two
+    /// processes cannot listen on one address, so any other voter at that address has exited.
+    fn note_replaced_members(&mut self, responder: &VotingMember) {
+        for member in self.configuration.known() {
+            if member.voter != responder.voter && member.node.location == responder.node.location {
+                record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
     }
 }
 
-/// Records a fate, unless a graver one is known.
-fn raise(fates: &mut ExitStatuses, seat: &VotingMember, fate: ExitStatus) {
-    let known = fates.entry(seat.node.clone()).or_insert(fate);
-    *known = fate.max(*known);
+/// Records the exit status of `member`, unless a stronger status is already known.
+fn record_exit(statuses: &mut ExitStatuses, member: &VotingMember, status: ExitStatus) {
+    let known = statuses.entry(member.node.clone()).or_insert(status);
+    *known = status.max(*known);
 }
 
-/// Has this member of a first configuration served in another placement before it heard of it? Then a
-/// majority has gone on by gossip, and the configuration is void.
+/// Returns true if `voter`, which last served in the placement `served`, must reject the configuration
+/// `first`.
+///
+/// The first configuration of an era is copied from a settled placement without a vote. If one of its members
+/// has served in a different placement before hearing of it, a majority has moved on by gossip in the
+/// meantime. The configuration is then out of date and must not be used.
 fn declines(first: &Configuration, voter: Voter, served: &BTreeSet<NodeId>) -> bool {
     first.stamp.epoch == 0
         && first.seat(voter).is_some()
