@@ -1,13 +1,16 @@
-//! `Restart`: what a node does with the entries in its data directory when it starts.
+//! `Restart`: recovers the entries in a node's data directory when the node starts.
 //!
-//! It reads them into a second table, which answers nothing: they may be old. There are two cases then.
+//! The entries on disk may be stale, so they are first loaded into a separate *recovered* table that serves no
+//! requests. What happens next depends on the rest of the cluster:
 //!
-//! * **The network runs.** Its entries count. This node copies its keys as any new member does, except for
-//!   those that it has already. The rest of the second table is removed, also from disk.
-//! * **No member runs.** The [`rebalance`](super::rebalance) finds the nodes whose disks have what was
-//!   acknowledged. These reload the second table into the first one.
+//! * **The cluster is running.** The cluster's entries are authoritative. This node fetches its keys as any
+//!   new member does, but skips the entries that it already has. Whatever else is in the recovered table is
+//!   removed, from the disk too.
+//! * **No member is running.** The [`rebalance`](super::rebalance) determines which nodes have the
+//!   acknowledged writes on their disks. Those nodes merge the recovered table into their main table.
 //!
-//! Before a node tells others of a step of a rebalance, that step is saved here.
+//! This module also saves each step of a rebalance before the node announces that step to others. After a
+//! power failure, a disk therefore holds at least what the other nodes were told.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -31,14 +34,14 @@ use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::sys::Instant;
 
-/// How old a write may be so that its id is recovered, in milliseconds: attempts are not repeated for
-/// so long.
+/// The id of a write is recovered from disk only if the write is younger than this many milliseconds. The ids
+/// are needed to deduplicate retries, and no write is retried for this long.
 const RECENT_MS: i64 = 60_000;
 
-/// Members that are called at the same time.
+/// The number of members that are called in parallel.
 const PARALLEL: usize = 16;
 
-/// Owns the data directory, if there is one. Shared by threads.
+/// Owns the node's data directory, if it has one. Shared between threads.
 pub(crate) struct Restart {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -46,7 +49,8 @@ pub(crate) struct Restart {
     dedup: Arc<Deduplicator>,
     consensus: Arc<Consensus>,
     directory: Option<Directory>,
-    /// The members that this node knew, and the peers that it was given.
+    /// The addresses at which to look for the cluster: the members that this node knew before it stopped, and
+    /// the peers that it was started with.
     seeds: OnceLock<BTreeSet<Location>>,
 }
 
@@ -69,7 +73,8 @@ impl Restart {
         }
     }
 
-    /// Reads the directory, and keeps entries there from now on. Called before the node joins.
+    /// Loads the entries in `directory`, and stores all later changes there. This must be called before the
+    /// node joins. `is_forced` is true if the node was started with `--force-bootstrap`.
     pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
         let began = Instant::now();
         let path = directory.path().display();
@@ -77,31 +82,35 @@ impl Restart {
         let (recovered, now) = (Table::default(), self.view.node.time());
         let on_stored = |stored: Stored<'_>| {
             let is_recent = written_at(stored.entry.version) + RECENT_MS > now;
-            if let Some((id, outcome)) = stored.write.filter(|_| is_recent) {
+            // A client may still be retrying a write that was applied just before this node stopped.
+            // Without the write's id, the retry would be applied a second time.
+            if is_recent && let Some((id, outcome)) = stored.write {
                 let point = stored.key.point;
                 self.dedup.recovered_writes.record(id, point, outcome, 0);
             }
             recovered.apply(stored.key, stored.entry);
         };
         let loaded = directory.engine().load(&on_stored);
-        loaded.map_err(|e| Error::Data(format!("the data directory {path}: {e}")))?;
+        loaded.map_err(|e| Error::Data(format!("cannot load the data directory {path}: {e}")))?;
         let mut saved = Saved::default();
         if let Some(state) = directory.state() {
             let (keys, network) = (counted(recovered.keys(), "key"), &state.network);
             let took = began.elapsed().as_secs_f64();
-            info!("{path} has {keys} of the network {network}, read in {took:.2} s");
+            info!("loaded {keys} of the cluster {network} from {path} in {took:.2} s");
             saved = state.saved.clone();
             let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
             self.view.rebalance().agree_on(replicas, stops_on_split);
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
-        // Before a sync the engine looks at its room, and gives its ballast back.
+        // A sync makes the storage engine check its free space. On a full disk the engine then releases the
+        // space that it holds in reserve, which makes room for the promise file.
         promises.on_full_disk(move || _ = storage.disk().sync());
         self.consensus.use_file(promises, is_forced);
         if is_forced {
             warn!(
-                "--force-bootstrap: this node does not wait for missing members; what only they have \
-                 is missing, and what they acknowledged is lost if it is written meanwhile"
+                "--force-bootstrap is set, so this node will not wait for missing members. Keys that only \
+                 they hold will be missing, and a write that they acknowledged is lost if its key is \
+                 written again before they return"
             );
         }
         let at = directory.used_at();
@@ -112,7 +121,8 @@ impl Restart {
         Ok(())
     }
 
-    /// Continues the network's time from the last one in the directory.
+    /// Resumes the cluster's clock from the latest time recorded in the directory. Versions and generations
+    /// are derived from that clock, so it must not go backwards across a restart.
     fn resume_time(&self, directory: &Directory) {
         let processes = directory
             .state()
@@ -126,22 +136,24 @@ impl Restart {
         }
     }
 
-    /// The last placement that this node read by before it stopped.
+    /// Returns the last placement that this node used for reads before it stopped.
     fn saved_placement(&self) -> Option<&Arc<Placement>> {
         let state = self.directory.as_ref()?.state()?;
         state.saved.placement.as_ref()
     }
 
-    /// Has this node been a member? Then it starts no new store, even if it ended in its first join and
-    /// knows no placement.
+    /// Returns true if the data directory shows that this node has been in a cluster before. Such a node must
+    /// not start a new, empty store, even if it exited during its first join and has no saved placement.
     pub fn is_returning(&self) -> bool {
         self.directory.as_ref().and_then(Directory::state).is_some()
     }
 
-    /// Looks for the members that this node knew, and for these peers. Called before it joins.
+    /// Starts looking for `peers`, and for the members that this node knew before it stopped. This must be
+    /// called before the node joins. It does nothing if the node has no data directory.
     ///
     /// # Errors
-    /// [`Error::Data`]: a peer belongs to another network. [`Error::Io`]: no thread can be started.
+    /// Returns [`Error::Data`] if a peer belongs to a different cluster than the data directory does, and
+    /// [`Error::Io`] if a thread cannot be started.
     pub fn find_members(&self, peers: &[Location]) -> Result<(), Error> {
         let Some(directory) = &self.directory else {
             return Ok(());
@@ -151,13 +163,17 @@ impl Restart {
             .iter()
             .filter(|peer| *peer != self.view.node.location());
         for peer in others.clone() {
-            let found = self.view.node.network_of(peer);
-            if let (Some(found), Some(own)) = (found.filter(|found| found.contains('/')), own)
+            // Joining another cluster would remove this directory's keys, because that cluster does not have
+            // them. A cluster name without a slash has no id yet, so it does not identify a cluster.
+            if let Some(found) = self.view.node.network_of(peer)
+                && found.contains('/')
+                && let Some(own) = own
                 && found != *own
             {
                 let path = directory.path().display();
                 return Err(Error::Data(format!(
-                    "the data directory {path} belongs to the network {own}, and {peer} to {found}"
+                    "the data directory {path} belongs to the cluster {own}, but the peer {peer} is in the \
+                     cluster {found}; use another peer or another data directory"
                 )));
             }
         }
@@ -166,7 +182,8 @@ impl Restart {
             self.view.node.set_returning();
             if saved.is_none() {
                 info!(
-                    "this node ended while it joined: it waits for a member (see -h, --force-bootstrap)"
+                    "this node exited during its first join and knows no members, so it is waiting for a \
+                     member to contact it; name a member with -h, or see --force-bootstrap"
                 );
             }
         }
@@ -180,18 +197,24 @@ impl Restart {
         self.view.node.add_seeds(seeds).map_err(Error::Io)
     }
 
-    /// A forced node waits for no member, but must not start alone beside those that run: its entries may
-    /// be old. Calls each of them once. Returns whether the node is forced.
+    /// If the node was started with `--force-bootstrap`, contacts each known member and peer once. Returns
+    /// true if the option was given.
     pub fn call_members_if_forced(&self) -> bool {
         let is_forced = self.view.rebalance().is_forced();
-        let seeds = Vec::from_iter(self.seeds.get().filter(|_| is_forced).into_iter().flatten());
+        // A forced node does not wait for missing members, but it must still find the running ones.
+        // Otherwise it would serve its possibly stale entries alone, next to the real cluster.
+        let mut seeds = Vec::new();
+        if is_forced && let Some(known) = self.seeds.get() {
+            seeds.extend(known);
+        }
         parallel_map(&seeds, PARALLEL, |seed| {
             self.view.node.push_pull(seed).is_ok()
         });
         is_forced
     }
 
-    /// Starts a network. Where there is a directory, that is on disk before this node serves.
+    /// Starts a new cluster with this node as its only member. If the node has a data directory, the new
+    /// cluster is recorded there before the node serves any request.
     pub fn bootstrap(&self) {
         let me = self.view.routing().me().clone();
         let saved = Saved {
@@ -206,21 +229,26 @@ impl Restart {
         }
     }
 
-    /// A node that has joined legacy nodes only is the first of its kind.
+    /// Starts a new store if this node has joined a ring that consists only of legacy nodes. Legacy nodes have
+    /// no placements that it could adopt.
     pub fn bootstrap_among_legacy_nodes(&self) {
-        // With a directory it waits for the members that it knew.
+        // A node that has been a member before waits for the members that it knew, which may hold its keys.
         let is_first = !self.is_returning() && self.view.node.has_only_legacy_peers();
         if is_first && self.view.rebalance().wants_history() {
             self.view.rebalance().bootstrap(DEFAULT_REPLICAS);
         }
     }
 
-    /// Takes the steps of the rebalance that need the disk. Returns whether there was one.
+    /// Performs the next rebalance step that involves the disk, which is either reloading recovered entries
+    /// or saving the rebalance state. Returns false if no such step is due.
     pub fn recover_step(&self) -> bool {
+        // The rebalance lock is released before the slow work on tables and disks, because requests take it.
         let (must_reload, wanted) = {
             let rebalance = self.view.rebalance();
             (rebalance.must_reload().cloned(), rebalance.wanted_save())
         };
+        // Reloaded entries may come from writes whose ids were not recovered. The deduplicator must know that
+        // before the entries are served, or it could apply a retry of such a write a second time.
         if must_reload.is_some() {
             self.dedup.on_restore();
         }
@@ -230,7 +258,9 @@ impl Restart {
                     self.storage.table.merge(&recovered);
                 }
                 let keys = counted(self.storage.table.keys(), "key");
-                info!("the network is restored from its disks: {keys} here");
+                info!(
+                    "the cluster is being restored from its data directories; this node holds {keys}"
+                );
                 self.view.rebalance().on_reloaded(false);
             }
             (Some(Reload::Lost(keys)), _) => {
@@ -238,6 +268,8 @@ impl Restart {
                 self.view.rebalance().on_reloaded(found > 0);
             }
             (None, Some(wanted)) => {
+                // Stale entries are removed before the state is saved. If the order were reversed, a power
+                // failure in between could bring deleted keys back as part of an up-to-date directory.
                 self.remove_unconfirmed(wanted);
                 self.dedup.confirm_recovered_writes();
                 if self.write_state(wanted) {
@@ -249,17 +281,22 @@ impl Restart {
         true
     }
 
-    /// Saves that this node is a member of a settled network. Not on the smaller side of a split:
-    /// the others may forget what they delete.
+    /// Records in the data directory that this node is a member of a settled cluster at the current time. A
+    /// later restart uses that time to judge how stale the directory is.
     pub fn save_use(&self) {
-        let is_smaller = self.guard.is_smaller_side();
-        if let Some(directory) = self.directory.as_ref().filter(|_| !is_smaller) {
+        // On the minority side of a partition, the directory must not be marked as fresh. The majority may
+        // delete keys and later discard the tombstones, and this directory could then bring those keys back.
+        if self.guard.is_smaller_side() {
+            return;
+        }
+        if let Some(directory) = &self.directory {
             directory.save_use(self.view.node.time());
             directory.save_skew(self.view.node.host_skew());
         }
     }
 
-    /// Takes those of the recovered keys into the table that the network has lost. Returns how many.
+    /// Copies the recovered entries of keys that the cluster has lost into the main table. Returns the number
+    /// of entries that the table accepted.
     fn reload_lost(&self, lost: &LostKeys) -> usize {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return 0;
@@ -272,13 +309,15 @@ impl Restart {
         }
         if found > 0 {
             let keys = counted(found, "key");
-            info!("no owner that this node knew is left of {keys} on disk here: it offers them");
+            info!(
+                "restoring {keys} from the local disk, because all other known replicas are gone"
+            );
         }
         found
     }
 
-    /// Removes the recovered entries that the network does not have, also from disk. Those that other
-    /// nodes own now stay until it reads by their placement: a power cut may come before.
+    /// Discards the recovered entries that the running cluster has not confirmed, and removes them from the
+    /// disk. `wanted` is the state that is about to be saved.
     fn remove_unconfirmed(&self, wanted: &Saved) {
         let Some(recovered) = self.storage.recovered.swap(None) else {
             return;
@@ -289,26 +328,30 @@ impl Restart {
             .placement
             .as_ref()
             .is_some_and(|p| p.id() == current.id());
-        let is_over = |key: Key<'_>| has_switched || current.owns(routing.me(), key, replicas);
-        let later = Table::default();
+        // An entry that is moving to other nodes stays on disk until this node switches to the new
+        // placement. A power failure before the switch restores the old placement, which needs the entry here.
+        let may_remove = |key: Key<'_>| has_switched || current.owns(routing.me(), key, replicas);
+        let kept = Table::default();
         for stripe in 0..STRIPES {
+            // A key that the cluster did not send may have been deleted, and its tombstone discarded, while
+            // this node was down. If the key stayed on disk, a later restore would bring it back.
             let rows = recovered.rows_of(stripe, |key| self.storage.table.version(key).is_none());
-            let (over, moved): (Vec<_>, Vec<_>) = rows
+            let (stale, moving): (Vec<_>, Vec<_>) = rows
                 .into_iter()
-                .partition(|(key, _)| is_over(Key::new(key)));
-            let removed = over.iter().map(|(key, _)| Change::remove(Key::new(key)));
+                .partition(|(key, _)| may_remove(Key::new(key)));
+            let removed = stale.iter().map(|(key, _)| Change::remove(Key::new(key)));
             self.storage.disk().append(removed);
-            for (key, entry) in moved {
-                later.apply(Key::new(&key), entry);
+            for (key, entry) in moving {
+                kept.apply(Key::new(&key), entry);
             }
         }
         if !has_switched {
-            self.storage.recovered.store(Some(Arc::new(later)));
+            self.storage.recovered.store(Some(Arc::new(kept)));
         }
     }
 
-    /// Writes durably what this node is, after the entries of which it tells. Does nothing without a
-    /// directory. False if that fails: then the store ends.
+    /// Durably saves this node's cluster settings and rebalance state. Returns false if that fails, in which
+    /// case the store shuts down. Without a data directory it does nothing and returns true.
     fn write_state(&self, saved: &Saved) -> bool {
         let Some(directory) = &self.directory else {
             return true;
@@ -321,14 +364,17 @@ impl Restart {
             saved: saved.clone(),
             sync: directory.sync(),
         };
+        // The state claims that this disk holds the keys of a placement. Those entries must be durable first,
+        // or a restore after a power failure would trust a directory that lacks some of them.
         if !self.storage.disk().sync() {
             return false;
         }
         let written = directory.save(&state);
         if let Err(e) = &written {
             let path = directory.path().display();
-            self.view
-                .fail(Error::Data(format!("cannot write to {path}: {e}")));
+            self.view.fail(Error::Data(format!(
+                "cannot save the node's state in {path}: {e}"
+            )));
         }
         written.is_ok()
     }

@@ -1,10 +1,11 @@
-//! The cluster as the other parts see it.
+//! The cluster as the other parts of the store see it.
 //!
-//! * [`view`]: the routing snapshot, whether this node may act by it, and the wait for the next one.
-//! * [`peers`]: the connections to other nodes. The [`watchdog`] finds calls on them that hang.
-//! * [`throttle`]: whether clients keep this node busy.
+//! * [`view`] publishes the routing snapshot, decides whether this node may serve with it, and lets threads
+//!   wait for the next snapshot.
+//! * [`peers`] holds the connections to other nodes, and the [`watchdog`] detects calls that hang on them.
+//! * [`throttle`] detects whether clients are keeping this node busy, so that a rebalance can slow down.
 //!
-//! Calls `rebalance`, and reads the state of `storage` and `consensus`.
+//! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
 
 pub(super) mod peers;
 pub(super) mod throttle;

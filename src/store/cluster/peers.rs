@@ -1,4 +1,4 @@
-//! `Peers`: the connections to other nodes, and what follows when a call on one fails.
+//! `Peers`: the connection pools for calls to other nodes, and the handling of calls that fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,21 +16,23 @@ use crate::store::types::{
 use crate::store::wire::refused;
 use crate::sys::{Instant, Mutex};
 
-/// A leaving node that has not replied for so long has ended or hangs, and serves no more.
+/// A leaving node that has not replied for this long has exited or is hanging. Either way it has stopped
+/// serving.
 const LEAVER_SILENCE: Duration = Duration::from_secs(3);
 
-/// The pools of connections. Shared by threads.
+/// The connection pools, one for each kind of call. Shared between threads.
 pub(crate) struct Peers {
     view: Arc<View>,
-    /// For forwarded writes.
+    /// Connections for forwarding writes to their primaries.
     pub primaries: Arc<Pool<SplitStoreClient>>,
-    /// For forwarded reads, and for copies.
+    /// Connections for forwarding reads and for replicating writes.
     pub owners: Arc<Pool<SplitStoreClient>>,
-    /// For keys that move.
+    /// Connections for fetching pages of keys during a rebalance.
     pages: Pool<Client>,
-    /// For all other calls.
+    /// Connections for all other calls.
     calls: Pool<Client>,
-    /// Processes without a reply to any call lately: since when, and when last. Held briefly.
+    /// The processes that have recently failed to reply, with the times of the first and the latest failure.
+    /// The lock is held only briefly.
     silences: Mutex<BTreeMap<NodeId, (Instant, Instant)>>,
 }
 
@@ -47,7 +49,8 @@ impl Peers {
         })
     }
 
-    /// Calls a process, and tells the membership if it cannot be reached. Blocks for the timeouts of a call.
+    /// Calls `peer`, and reports it to the membership layer if it is unreachable. Blocks until the call
+    /// returns or times out.
     pub fn call<T>(
         &self,
         peer: &NodeId,
@@ -56,16 +59,19 @@ impl Peers {
         self.on_result(peer, self.calls.call(&peer.location, body))
     }
 
-    /// [`call`](Peers::call) with the time that a page needs.
+    /// Like [`call`](Peers::call), but with the longer timeouts that fetching a page of keys needs.
     pub fn pull<T>(
         &self,
         peer: &NodeId,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        // Checked with the connection in hand: from then on `cancel_pulls` finds it.
-        let body = |client: &mut Client| match self.view.is_stopped() {
-            true => Err(refused("this node has stopped")),
-            false => body(client),
+        // The check runs after the connection has been taken, when `cancel_pulls` can already find it. With
+        // an earlier check, a stop in between would be missed, and the shutdown would wait for the page.
+        let body = |client: &mut Client| {
+            if self.view.is_stopped() {
+                return Err(refused("this node is shutting down"));
+            }
+            body(client)
         };
         self.on_result(peer, self.pages.call(&peer.location, body))
     }
@@ -79,7 +85,8 @@ impl Peers {
         result
     }
 
-    /// Calls whichever process is at that location. A failure has no consequence.
+    /// Calls whichever process is listening at `location`. Unlike [`call`](Peers::call), it does not report a
+    /// failure to the membership layer.
     pub fn ask<T>(
         &self,
         location: &Location,
@@ -88,17 +95,16 @@ impl Peers {
         self.calls.call(location, body)
     }
 
-    /// A call did not reach that process.
+    /// Reports to the membership layer and the rebalance that a call could not reach `peer`.
     pub fn on_unreachable(&self, peer: &NodeId, error: &Error) {
         self.view.node.report_unreachable(&peer.location, error);
         self.on_no_reply(peer, error.refuses_connections());
     }
 
-    /// A process did not reply, or the connection `is_refused`. If it was leaving, the membership does not
-    /// watch it any more. It has said that it will exit: so it has if it refuses, or if it has not
-    /// replied for longer than a node serves without contact.
+    /// Records that `peer` did not reply, or that it refused the connection if `is_refused` is true. If the
+    /// peer is leaving and appears to have exited, marks it as gone.
     pub fn on_no_reply(&self, peer: &NodeId, is_refused: bool) {
-        let is_over = {
+        let is_silent_too_long = {
             let now = Instant::now();
             let mut silences = self.silences.lock();
             silences.retain(|_, (_, last)| now - *last < LEAVER_SILENCE);
@@ -106,13 +112,16 @@ impl Peers {
             *last = now;
             now - *first >= LEAVER_SILENCE
         };
-        if (is_refused || is_over) && self.view.rebalance().mark_gone(peer) {
+        // The failure detector does not watch leaving nodes, so without this check a rebalance could wait
+        // for one forever. A leaving node has announced its exit, so a refused connection is proof enough.
+        // So is a silence that lasts longer than a node keeps serving without contact.
+        if (is_refused || is_silent_too_long) && self.view.rebalance().mark_gone(peer) {
             self.close_connections(&peer.location);
         }
     }
 
-    /// Closes the connections to a node that is gone. Calls in progress fail instead of waiting for their
-    /// timeouts.
+    /// Closes all connections to `location`. Calls that are in progress fail immediately instead of waiting
+    /// for their timeouts.
     pub fn close_connections(&self, location: &Location) {
         self.primaries.close_all(location);
         self.owners.close_all(location);
@@ -120,14 +129,14 @@ impl Peers {
         self.calls.close_all(location);
     }
 
-    /// Lets the calls for pages fail that are in progress.
+    /// Aborts all page fetches that are in progress.
     pub fn cancel_pulls(&self) {
         for source in self.pages.slow(Duration::ZERO) {
             self.pages.close_all(&source);
         }
     }
 
-    /// The nodes to which a call has been in progress for longer than `time`.
+    /// Returns the nodes to which a call has been in progress for longer than `time`.
     pub fn slow(&self, time: Duration) -> BTreeSet<Location> {
         let split = [&self.primaries, &self.owners].map(|pool| pool.slow(time));
         let plain = [&self.pages, &self.calls].map(|pool| pool.slow(time));

@@ -1,5 +1,7 @@
-//! `Throttle`: is this node busy with clients? Then keys are copied slowly, because a
-//! rebalance that uses the whole machine would slow every client down.
+//! `Throttle`: detects whether clients are keeping this node busy.
+//!
+//! While they are, a rebalance transfers keys slowly. At full speed it would use the whole machine and slow
+//! every client down.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,25 +12,28 @@ use crate::sys::{Instant, Mutex, processor_time, thread};
 /// Calls are counted over windows of this length.
 const WINDOW: Duration = Duration::from_millis(100);
 
-/// A node that serves more calls in a [`WINDOW`] is busy: far fewer than one connection makes
-/// without a pause, and more than a few programs make by hand.
+/// A node is busy if it serves more than this many calls in a [`WINDOW`]. One connection that calls in a loop
+/// makes far more calls than this, and a few people running commands by hand make fewer.
 const BUSY_CALLS: u64 = 20;
 
-/// While clients keep nodes busy, the pause after a page is so many times as long as the work of this
-/// thread for it. Its source works about as long: so copying takes a sixteenth of one core.
+/// While clients keep nodes busy, a thread pauses after each page of keys for this multiple of the CPU time
+/// that it spent on the page. The sending node works about as long, so a transfer uses a sixteenth of a core.
 const PAUSE_PER_WORK: u32 = 30;
 
-/// Pauses after a page before which this thread had worked so much, while clients keep nodes busy.
-/// Time in which it waited does not count: on a busy host that is most of the time of a page.
+/// Pauses after a page of keys, to leave the CPU to clients. `before` is this thread's CPU time before the page.
+///
+/// The pause is based on CPU time and not on elapsed time. On a busy host a thread spends most of its time
+/// waiting, and counting that time would make the pauses far too long.
 pub(crate) fn yield_to_clients(before: Duration) {
     thread::sleep(processor_time().saturating_sub(before) * PAUSE_PER_WORK);
 }
 
-/// Counts the calls of clients, made to this node or forwarded by another.
+/// Counts client calls, whether they were made to this node directly or forwarded by another node.
 #[derive(Default)]
 pub(crate) struct Throttle {
     calls: AtomicU64,
-    /// Held briefly, also to read `calls`. Not taken by requests.
+    /// The last completed window. The lock is held briefly, including while `calls` is read for comparison.
+    /// Client requests never take it.
     last: Mutex<Option<Window>>,
 }
 
@@ -40,12 +45,12 @@ struct Window {
 }
 
 impl Throttle {
-    /// Counts a call.
+    /// Counts one client call.
     pub fn record_call(&self) {
         self.calls.fetch_add(1, Relaxed);
     }
 
-    /// Was the node busy in the last window?
+    /// Returns true if the node was busy during the last completed window.
     pub fn is_busy(&self, now: Instant) -> bool {
         let mut last = self.last.lock();
         let calls = self.calls.load(Relaxed);
@@ -56,6 +61,8 @@ impl Throttle {
         });
         let elapsed = now.saturating_duration_since(last.end);
         if elapsed >= WINDOW {
+            // A window only ends when this function is called, so it can be much longer than `WINDOW`. The
+            // limit is scaled to its real length.
             let limit = BUSY_CALLS as f64 * elapsed.as_secs_f64() / WINDOW.as_secs_f64();
             *last = Window {
                 end: now,
@@ -78,11 +85,11 @@ mod tests {
             (0..calls).for_each(|_| throttle.record_call());
             throttle.is_busy(began + Duration::from_millis(millis))
         };
-        assert!(!check(1_000, 0), "the time that they took is unknown");
+        assert!(!check(1_000, 0), "the first check has no window to measure");
         assert!(!check(5, 100));
         assert!(check(100, 200));
         assert!(check(0, 250), "the window is not over");
         assert!(!check(0, 400));
-        assert!(!check(200, 60_000), "they came in a minute");
+        assert!(!check(200, 60_000), "the calls were spread over a minute");
     }
 }

@@ -1,9 +1,12 @@
-//! `View`: who owns which keys now, and whether this node may act on that.
+//! `View`: which nodes currently hold which keys, and whether this node may serve requests on that basis.
 //!
-//! Requests load a [`Routing`] snapshot without a lock. The *rebalance* lock guards the state machine
-//! behind it. The store's own threads take that lock, and requests only while members change or fail.
-//! It is held to decide, never during a call, a scan or a log line. Every change publishes another
-//! snapshot, and wakes the threads that wait here. So does the end of the store.
+//! Requests load an immutable [`Routing`] snapshot without taking a lock. The snapshots come from the
+//! rebalance state machine, which the *rebalance lock* guards. The store's background threads take that lock,
+//! but requests take it only while members are changing or failing. It is held only to make decisions, and
+//! never during a call, a table scan or logging.
+//!
+//! Every change to the rebalance publishes a new snapshot and wakes the threads that are waiting for one.
+//! Stopping the store wakes them too.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -24,33 +27,34 @@ use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
 use crate::sys::{ArcSwap, Condvar, Instant, Mutex, MutexGuard};
 
-/// The pause between two attempts of a call, unless the rebalance changes before.
+/// The pause between two attempts of a call. A change to the rebalance ends the pause early.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// This node's view of its network. Shared by threads.
+/// This node's view of its cluster. Shared between threads.
 pub(crate) struct View {
     pub node: Node,
     pub agreement: Arc<Agreement>,
-    /// The zero of the store's clock.
+    /// The instant from which [`clock_ms`](View::clock_ms) counts.
     pub started: Instant,
-    /// Attempts of calls after the first one.
+    /// The number of times that calls have been retried.
     pub retries: AtomicU64,
     storage: Arc<Storage>,
     rebalance: Mutex<Rebalance>,
-    /// The revision of the membership for which the rebalance accounts.
+    /// The latest membership revision that has been applied to the rebalance.
     rebalanced_revision: AtomicU64,
     routing: ArcSwap<Routing>,
     changes: ChangeSignal,
-    /// Until when confirmations let this node serve, by [`clock_ms`](View::clock_ms). Not limited where
-    /// splits do not stop it.
+    /// The time, on [`clock_ms`](View::clock_ms), until which confirmations from other members allow this
+    /// node to serve. Without `--on-split stop` it is `u64::MAX`.
     quorum_until: AtomicU64,
     stopped: Shutdown,
-    /// Why the store had to end. Held briefly.
+    /// The error that forced the store to shut down, if any. The lock is held only briefly.
     failure: Mutex<Option<Error>>,
 }
 
 impl View {
-    /// That of a node which has not joined yet, and requires so many `replicas`.
+    /// Creates the view of a node that has not joined yet. `replicas` is the number of replicas per key that
+    /// the node requires its cluster to have, if it requires one.
     pub fn new(
         node: Node,
         storage: &Arc<Storage>,
@@ -75,19 +79,24 @@ impl View {
         })
     }
 
-    /// The snapshot by which a request is routed. Never blocks.
+    /// Returns the latest routing snapshot. Never blocks.
     pub fn routing(&self) -> Guard<Arc<Routing>> {
         self.routing.load()
     }
 
-    /// May this node act by that snapshot? Not while it is isolated, or was isolated or declared
-    /// down since the snapshot was taken. Never blocks.
+    /// Returns true if this node may serve requests with the snapshot `routing`. Never blocks.
+    ///
+    /// Under consensus the node needs a lease. Otherwise it must be in contact with the cluster, and must not
+    /// have been isolated or declared down since the snapshot was taken. A node whose disk has failed never
+    /// serves.
     pub fn is_current(&self, routing: &Routing) -> bool {
+        // The other members cannot remove this node while its lease runs, so no write can have bypassed it.
         if routing.is_agreed() {
             return self.agreement.has_lease(routing.me())
                 && self.storage.disk().failure().is_none();
         }
-        // In this order: a node that has contact again has counted its isolation before.
+        // Contact must be checked before the isolation count. A node counts an isolation before it regains
+        // contact, so in this order an isolation that ends between the two checks cannot be missed.
         self.node.has_contact()
             && self.storage.disk().failure().is_none()
             && self.clock_ms() < self.quorum_until.load(Relaxed)
@@ -95,21 +104,23 @@ impl View {
             && self.node.generation() == routing.me().generation
     }
 
-    /// May this node serve, as far as splits are concerned? Never blocks.
+    /// Returns true if this node has the lease or the confirmations that `--on-split stop` requires. Without
+    /// that option it always returns true. Never blocks.
     pub fn has_quorum(&self) -> bool {
         let routing = self.routing();
-        match routing.is_agreed() {
-            true => self.agreement.has_lease(routing.me()),
-            false => self.clock_ms() < self.quorum_until.load(Relaxed),
+        if routing.is_agreed() {
+            self.agreement.has_lease(routing.me())
+        } else {
+            self.clock_ms() < self.quorum_until.load(Relaxed)
         }
     }
 
-    /// Confirmations let this node serve until that time of [`clock_ms`](View::clock_ms).
+    /// Sets the time, on [`clock_ms`](View::clock_ms), until which confirmations allow this node to serve.
     pub fn set_quorum_until(&self, until: u64) {
         self.quorum_until.store(until, Relaxed);
     }
 
-    /// Where `key` is read now.
+    /// Returns where `key` must currently be read.
     pub fn read_route(&self, key: Key<'_>) -> ReadRoute {
         let routing = self.routing();
         if self.is_current(&routing) {
@@ -119,38 +130,42 @@ impl View {
         }
     }
 
-    /// Takes [`WriteTicket`]s by `take`, from a snapshot that is still the latest one afterwards.
-    /// Otherwise a placement could be drained before they are counted.
+    /// Calls `take` to take [`WriteTicket`]s from the routing snapshot, and repeats that until the snapshot is
+    /// still the latest one afterwards. Returns the tickets.
     pub fn take_tickets<T>(&self, take: impl Fn(&Routing) -> T) -> T {
         loop {
             let routing = self.routing();
             let tickets = take(&routing);
+            // If a new snapshot was published meanwhile, the rebalance may have found no tickets for the
+            // old placement and moved on. A write with these tickets could then miss the new replicas.
             if self.is_latest(&routing) {
                 return tickets;
             }
-            // The rebalance may have waited for these.
+            // The rebalance may instead have seen these tickets and be waiting for them, so let it continue.
             drop(tickets);
             self.rebalance().advance();
         }
     }
 
-    /// Ends what a ticket was for. A rebalance may wait for that.
+    /// Releases the ticket of a write that has ended, and advances a rebalance that may be waiting for it.
     pub fn return_ticket(&self, ticket: WriteTicket) {
         let routing = self.routing();
         let is_older = routing.is_later_than(&ticket);
         drop(ticket);
-        // Also if a placement came meanwhile: its rebalance may have seen this ticket.
+        // A new placement may have arrived after the snapshot was loaded. Its rebalance may have seen this
+        // ticket before it was dropped, and would keep waiting unless it is advanced here.
         if is_older || !self.is_latest(&routing) {
             self.rebalance().advance();
         }
     }
 
-    /// Is that the snapshot that was published last? Never blocks.
+    /// Returns true if `routing` is the most recently published snapshot. Never blocks.
     pub fn is_latest(&self, routing: &Routing) -> bool {
         std::ptr::eq(Arc::as_ptr(&self.routing.load()), routing)
     }
 
-    /// The rebalance. Publishes a snapshot and wakes waiting threads when it has changed.
+    /// Locks the rebalance. If the rebalance has changed when the guard is dropped, the guard publishes a new
+    /// snapshot and wakes the waiting threads.
     pub fn rebalance(&self) -> RebalanceGuard<'_> {
         let guard = self.rebalance.lock();
         let before = guard.changes();
@@ -161,33 +176,34 @@ impl View {
         }
     }
 
-    /// The members that are down and may be running.
+    /// Returns the members that have been declared down but may still be running.
     pub fn out_of_reach(&self) -> Vec<Location> {
         let silent = self.node.out_of_reach().into_iter();
         silent.map(|(location, _)| location).collect()
     }
 
-    /// The revision of the membership for which the rebalance accounts.
+    /// Returns the latest membership revision that has been applied to the rebalance.
     pub fn members_revision(&self) -> u64 {
         self.rebalanced_revision.load(Acquire)
     }
 
-    /// The rebalance accounts for this revision of the membership now.
+    /// Records that the membership `revision` has been applied to the rebalance, and wakes waiting threads.
     pub fn set_members_revision(&self, revision: u64) {
         self.rebalanced_revision.store(revision, Release);
         self.notify();
     }
 
-    /// Does the rebalance account for all that membership has published?
+    /// Returns true if every membership change so far has been applied to the rebalance.
     pub fn knows_members(&self) -> bool {
         self.rebalanced_revision.load(Acquire) == self.node.revision()
     }
 
-    /// Waits until the routing accounts for what membership has published, for `timeout` at
-    /// most. Returns whether it does.
+    /// Waits until every membership change so far has been applied to the routing. Returns false if `timeout`
+    /// passes or the store stops before that.
     pub fn wait_for_members(&self, timeout: Duration) -> bool {
         let (revision, deadline) = (self.node.revision(), Instant::now() + timeout);
         loop {
+            // The counter is read before the condition, so a change in between ends the wait below at once.
             let changes = self.changes();
             let left = deadline.saturating_duration_since(Instant::now());
             let is_updated = self.rebalanced_revision.load(Acquire) >= revision;
@@ -198,13 +214,13 @@ impl View {
         }
     }
 
-    /// The number of changes of the rebalance so far, to be passed to
+    /// Returns the number of changes to the rebalance so far, for use with
     /// [`wait_for_change`](View::wait_for_change).
     pub fn changes(&self) -> u64 {
         *self.changes.count.lock()
     }
 
-    /// Blocks until there are more than `changes` changes, for `timeout` at most.
+    /// Blocks until the number of changes exceeds `changes`, the store stops, or `timeout` passes.
     pub fn wait_for_change(&self, changes: u64, timeout: Duration) {
         let mut count = self.changes.count.lock();
         let is_same = |count: &mut u64| *count == changes && !self.is_stopped();
@@ -213,22 +229,23 @@ impl View {
             .wait_while_for(&mut count, is_same, timeout);
     }
 
-    /// Wakes the threads that wait for a change.
+    /// Wakes the threads that are waiting for a change.
     pub fn notify(&self) {
         self.changes.notify();
     }
 
-    /// Pauses for `time`, or until the store stops.
+    /// Sleeps for `time`, or until the store stops.
     pub fn rest(&self, time: Duration) {
         self.stopped.wait_for(time);
     }
 
-    /// Pauses before another attempt of a call, until the rebalance changes at most.
+    /// Pauses briefly before a call is retried. A change to the rebalance ends the pause early.
     pub fn pause(&self) {
         self.wait_for_change(self.changes(), jittered(RETRY));
     }
 
-    /// [`pause`](View::pause) for a request. False, at once, when its deadline has passed.
+    /// Pauses like [`pause`](View::pause), counts a retry, and returns true. Returns false without pausing if
+    /// `deadline` has passed or the store has stopped.
     pub fn pause_until(&self, deadline: Instant) -> bool {
         if Instant::now() >= deadline || self.is_stopped() {
             return false;
@@ -238,39 +255,40 @@ impl View {
         true
     }
 
-    /// Milliseconds since the store started.
+    /// Returns the number of milliseconds since the store started.
     pub fn clock_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// Ends the store's own threads, and every wait.
+    /// Asks the store's background threads to exit, and interrupts every wait.
     pub fn stop(&self) {
         self.stopped.request();
         self.changes.notify();
     }
 
-    /// Was the store stopped?
+    /// Returns true if the store has been stopped.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_requested()
     }
 
-    /// Ends the service because the store cannot go on.
+    /// Shuts the node down because the store cannot continue. Only the first error is kept.
     pub fn fail(&self, why: Error) {
         self.failure.lock().get_or_insert(why);
         self.stop();
         self.node.endpoint().shutdown().request();
     }
 
-    /// Takes the reason why the store had to end, if it had to.
+    /// Takes the error that forced the store to shut down, if there was one.
     pub fn failure(&self) -> Option<Error> {
-        let of_disk = || self.storage.disk().failure().cloned().map(Error::Data);
-        self.failure.lock().take().or_else(of_disk)
+        let disk_failure = || self.storage.disk().failure().cloned().map(Error::Data);
+        self.failure.lock().take().or_else(disk_failure)
     }
 }
 
-/// The locked rebalance. When it is dropped after a change, it publishes a snapshot.
+/// Holds the rebalance lock. If the rebalance has changed, dropping the guard publishes a new snapshot.
 pub(crate) struct RebalanceGuard<'a> {
     guard: MutexGuard<'a, Rebalance>,
+    /// The rebalance's change count when the last snapshot was published.
     before: u64,
     view: &'a View,
 }
@@ -299,18 +317,20 @@ impl Drop for RebalanceGuard<'_> {
             if self.guard.read_placement().is_some()
                 && self.view.routing().read_placement().is_none()
             {
-                // Before the first write: versions and times of expiry count on it.
+                // This snapshot is the first that lets the node serve. The cluster's clock must be
+                // established before any write, because versions and expiry times are taken from it.
                 self.view.node.establish_time();
             }
             self.view.routing.store(Arc::new(self.guard.routing()));
-            // May take further steps.
+            // Some steps have to wait until requests can see the new snapshot. Those steps change the
+            // rebalance again, which is why this is a loop.
             self.guard.on_published();
         }
         self.view.changes.notify();
     }
 }
 
-/// Counts the changes of the rebalance and wakes those that wait for one.
+/// Counts the changes to the rebalance, and wakes the threads that are waiting for one.
 #[derive(Default)]
 struct ChangeSignal {
     count: Mutex<u64>,

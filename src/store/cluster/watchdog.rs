@@ -1,11 +1,11 @@
-//! The watchdog: a thread of a store that looks for calls without a reply.
+//! The watchdog: a background thread that detects calls to other nodes that are not being answered.
 //!
-//! A call waits for its reply for a second or more, because an owner may be busy. Long before,
-//! the watchdog lets the membership probe the node that is called. If it turns out that only the
-//! link to that node is cut, the connections to it are closed, so that calls in progress fail at
-//! once and are repeated by way of another member.
+//! A call waits a second or more for its reply, because a replica may be busy. Long before that timeout, the
+//! watchdog asks the membership layer to probe the node that is being called. If it turns out that only the
+//! direct link to that node is broken, the watchdog closes the connections to it. Calls that are in progress
+//! then fail immediately, and are retried through another member.
 //!
-//! It also ends the service when the disk has failed.
+//! The watchdog also shuts the node down when its disk has failed.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,16 +18,16 @@ use crate::location::Location;
 use crate::store::storage::Storage;
 use crate::sys::Instant;
 
-/// A call without a reply for so long is slow.
+/// A call is considered slow when it has had no reply for this long.
 const SLOW_CALL: Duration = Duration::from_millis(200);
 
-/// The pause between two looks.
+/// The pause between two checks.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// The time between two reports of the same node.
+/// The shortest time between two reports that the same node is slow.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The watchdog's thread, until the store stops.
+/// Runs the watchdog thread until the store stops.
 pub(crate) fn watch_calls(view: &View, peers: &Peers, storage: &Storage) {
     let mut reported: BTreeMap<Location, Instant> = BTreeMap::new();
     let mut cut_links: BTreeSet<Location> = BTreeSet::new();
@@ -36,7 +36,8 @@ pub(crate) fn watch_calls(view: &View, peers: &Peers, storage: &Storage) {
             view.fail(Error::Data(why.clone()));
         }
         let now_cut: BTreeSet<Location> = view.node.cut_links().into_iter().collect();
-        // Also to those that reply again, to which the way by another member is longer.
+        // Connections are closed when a link breaks, and also when it recovers. Otherwise calls would keep
+        // taking the longer route through another member.
         for peer in now_cut.symmetric_difference(&cut_links) {
             peers.close_connections(peer);
         }
@@ -44,7 +45,8 @@ pub(crate) fn watch_calls(view: &View, peers: &Peers, storage: &Storage) {
         reported.retain(|_, at| at.elapsed() < REPORT_INTERVAL);
         for peer in peers.slow(SLOW_CALL) {
             if view.node.is_down(&peer) && !view.node.ring().contains(&peer) {
-                // The call was in a queue when the connections to it were closed.
+                // The connections to this node were closed when it went down, but this call was still
+                // queued at that time and was missed.
                 peers.close_connections(&peer);
             } else if let Entry::Vacant(new) = reported.entry(peer) {
                 view.node.report_slow(new.key());

@@ -1,4 +1,7 @@
-//! `Confirmations`: the calls and the thread for a [`Quorum`], while a member takes no part in the consensus.
+//! `Confirmations`: the thread and the calls that run the [`Quorum`] protocol.
+//!
+//! They are used only with `--on-split stop`, and only while the consensus is dormant, for example because a
+//! member runs a version without consensus.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,23 +19,26 @@ use crate::store::placement::NodeId;
 use crate::store::types::{Client, QUORUM_TIMEOUTS};
 use crate::sys::{Instant, Mutex};
 
-/// The pause between two rounds, and when there are too few confirmations.
+/// The pause between two rounds of requests while this node has enough confirmations.
 const INTERVAL: Duration = Duration::from_millis(250);
 
+/// The pause between two rounds while this node has too few confirmations. It is also how often the thread
+/// checks for a new placement during a pause.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// The pause while the network goes on in splits, unless that changes.
+/// The longest pause between two checks of whether confirmations are needed, while they are not.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Members asked at the same time.
+/// The number of members that are asked in parallel.
 const PARALLEL: usize = 32;
 
-/// Asks for confirmations, and gives them. Shared by threads.
+/// Asks other members for confirmations, and answers their requests. Shared between threads.
 pub(crate) struct Confirmations {
     view: Arc<View>,
     calls: Pool<Client>,
-    /// Confirmations of this node by others, and of others by this node. Held briefly.
+    /// The confirmations that this node has received and given. The lock is held only briefly.
     quorum: Mutex<Quorum>,
+    /// The result of [`are_lost`](Confirmations::are_lost), kept here so that requests take no lock.
     refuses_calls: AtomicBool,
 }
 
@@ -50,22 +56,25 @@ impl Confirmations {
         })
     }
 
-    /// Have there been too few for so long that calls are refused at once? Never blocks.
+    /// Returns true if this node has lacked confirmations for so long that it refuses requests without
+    /// waiting. Never blocks.
     pub fn are_lost(&self) -> bool {
         self.refuses_calls.load(Relaxed)
     }
 
-    /// Replies to a member that asks for a confirmation. Never blocks.
+    /// Answers a member's request for a confirmation. Returns true if this node confirms it. Never blocks.
     pub fn confirm(&self, member: &NodeId, placement_id: u64) -> bool {
         let (routing, out_of_reach) = (self.view.routing(), self.view.out_of_reach());
         let asked = (member, placement_id);
         let mut quorum = self.quorum.lock();
+        // A node that follows the consensus confirms nobody, because its votes ignore confirmations. The
+        // snapshot is checked under the lock, so that a placement this node has just left is not confirmed.
         self.view.agreement.standing().is_none()
             && self.view.is_latest(&routing)
             && quorum.confirm(self.view.clock_ms(), asked, &routing, &out_of_reach)
     }
 
-    /// The thread that asks for confirmations, until the store stops.
+    /// Runs the thread that asks for confirmations, until the store stops.
     pub fn run(&self) {
         while !self.view.is_stopped() {
             let changes = self.view.changes();
@@ -79,6 +88,7 @@ impl Confirmations {
             } else {
                 RETRY
             };
+            // A new placement ends the pause early, because it may need confirmations from other members.
             let asked = self.view.routing().current().id();
             let until = Instant::now() + pause;
             while self.view.routing().current().id() == asked && Instant::now() < until {
@@ -87,10 +97,11 @@ impl Confirmations {
         }
     }
 
-    /// Computes until when this node may serve.
+    /// Recomputes how long this node may serve, and publishes the result to the view and the rebalance.
     pub fn update_quorum(&self) {
         if self.view.routing().is_agreed() {
-            // If an older node joins, the wait for confirmations begins again.
+            // The consensus is in charge. If it is suspended later, this node must get the full grace period
+            // to collect confirmations before it refuses requests.
             self.quorum.lock().forget_loss();
             self.refuses_calls.store(false, Relaxed);
         }
@@ -100,24 +111,26 @@ impl Confirmations {
         let (routing, out_of_reach) = (self.view.routing(), self.view.out_of_reach());
         let mut quorum = self.quorum.lock();
         let until = quorum.until(self.view.clock_ms(), &routing, &out_of_reach);
+        // Publishing under the lock prevents a slower thread from replacing this time with an outdated one.
         self.view.set_quorum_until(until);
         let refuses = quorum.is_lost(self.view.clock_ms(), until);
         drop(quorum);
         self.view.rebalance().set_quorum(self.view.has_quorum());
-        match (self.refuses_calls.swap(refuses, Relaxed), refuses) {
-            (false, true) => {
-                warn!("this node does not reach more than half of the members: it stops")
-            }
-            (true, false) => warn!("this node reaches more than half of the members again"),
-            _ => (),
+        let refused_before = self.refuses_calls.swap(refuses, Relaxed);
+        if refuses && !refused_before {
+            warn!("this node cannot reach a majority of the members and has stopped serving");
+        } else if refused_before && !refuses {
+            warn!("this node can reach a majority of the members again");
         }
     }
 
+    /// Returns true if the cluster uses `--on-split stop` and the consensus is dormant.
     fn needs_confirmations(&self) -> bool {
         let routing = self.view.routing();
         routing.stops_on_split() && !routing.is_agreed()
     }
 
+    /// Asks the members of every placement in use to confirm this node's current placement.
     fn ask_for_confirmations(&self) {
         let routing = self.view.routing().clone();
         let current = routing.current();
@@ -128,6 +141,8 @@ impl Confirmations {
         peers.retain(|node| !routing.is_gone(node));
         self.update_quorum();
         parallel_map(&peers, PARALLEL, |peer| {
+            // A confirmation counts from before the request. If it counted from the reply, a delayed reply
+            // would let this node serve after the peer's promise has expired.
             let asked_at = self.view.clock_ms();
             let confirmed = self.calls.call(&peer.location, |client| {
                 client.confirm(routing.me().into(), current.id() as i64)
@@ -139,8 +154,11 @@ impl Confirmations {
                     drop(quorum);
                     self.update_quorum();
                 }
-                Ok(false) => debug!("{} does not confirm this node", peer.location),
-                Err(e) => debug!("{e}"),
+                Ok(false) => debug!(
+                    "{} declined to confirm this node's placement",
+                    peer.location
+                ),
+                Err(e) => debug!("cannot get a confirmation from {}: {e}", peer.location),
             }
         });
     }

@@ -1,19 +1,20 @@
-//! `PartitionLosses`: counts the values that were written in a split and superseded after it.
+//! `PartitionLosses`: counts the keys that lost a value because both sides of a network partition wrote them.
 //!
-//! Both sides of a split may write a key. When they meet, the larger version wins. Every node that sees
-//! both versions records the key. Writes from shortly before the split was noticed count too, because
-//! the other side may not have got them.
+//! When a partition heals, the higher version of each key wins. Every node that sees both versions of a key
+//! records the key. Writes from shortly before the partition was noticed are included, because they may not
+//! have reached the other side.
 //!
-//! When all is settled, exactly one node counts the key. That is the writer of the losing value, if it
-//! still owns the key: it has seen both versions for certain. Otherwise it is the primary, which has copied
-//! from all former owners.
+//! Once the cluster has settled, exactly one node counts each recorded key. If the node that wrote the losing
+//! value is still a replica of the key, that node counts it, because it has certainly seen both versions.
+//! Otherwise the key's primary counts it, because the primary has fetched the key from all former replicas.
 //!
-//! A member that hung was out of reach too, and returns with older values, but none of them was
-//! lost. In a split *both* sides go on: to write a key, a side declares its owners on the other side
-//! down. So a node counts only if it has missed others and was itself declared down while it ran.
+//! A member that hung was unreachable too, and returns with older values, but those were overwritten in the
+//! normal way and are not losses. The difference is that in a partition *both* sides keep running, and each
+//! side declares the replicas on the other side down so that it can write. A node therefore counts losses only
+//! if it could not reach other members and was itself declared down while it was running.
 //!
-//! The count is a lower bound: a key is missed if its nodes restart before all is settled, or if the
-//! winning value comes to them as a client's write.
+//! The count is a lower bound. A key is missed if its replicas restart before the cluster has settled, or if
+//! the winning value reaches them as a client's write instead of through the rebalance.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,63 +31,74 @@ use crate::store::table::Table;
 use crate::store::versions::{Entry, writer_of, written_at};
 use crate::sys::Mutex;
 
-/// The time in which a member is declared down, in milliseconds.
+/// How long it can take to declare an unreachable member down, in milliseconds. A partition is assumed to
+/// have started this long before it was noticed.
 const DETECTION_MS: i64 = 5_000;
 
-/// The most keys of one split that are recorded.
+/// The largest number of keys that are recorded for one partition.
 const MAX_KEYS: usize = 1_000_000;
 
-/// What this node has counted. Shared by threads; times are milliseconds since 1970.
+/// The losses that this node has recorded and counted. Shared between threads. Times are milliseconds since
+/// 1970.
 #[derive(Debug, Default)]
 pub struct PartitionLosses {
-    /// What was written before cannot have been superseded by the split. 0 without a split.
+    /// The estimated start of the current partition, or 0 if there is none. Values that were written earlier
+    /// do not count as losses.
     since: AtomicI64,
-    /// The points of the keys that lost a value in this split, with the writer of that value.
+    /// The keys that lost a value in this partition. Maps each key's point on the ring to the writer id of
+    /// the lost value.
     writers: Mutex<BTreeMap<u32, u16>>,
-    /// The members when the split began, by their numbers as writers. Held briefly.
+    /// The address of each member at the start of the partition, by writer id. The lock is held only briefly.
     members: Mutex<BTreeMap<u16, Location>>,
-    /// The keys that were counted in all splits.
+    /// The number of keys counted over all partitions.
     total: AtomicU64,
 }
 
 impl PartitionLosses {
-    /// Notices when a split begins, and logs what it has cost when it is over. Called when the members have
-    /// changed. Where splits stop a store, they cost nothing.
+    /// Detects the start of a partition, and logs the losses when the partition is over. This is called
+    /// whenever the members change. With `--on-split stop` only one side writes, so nothing is recorded.
     pub(crate) fn update(&self, node: &Node, routing: &Routing) {
         if node.out_of_reach_count() > 0 && !routing.stops_on_split() {
             self.remember_members(|| node.members().iter().map(Into::into).collect());
             self.begin(node.time());
         } else if routing.is_settled() {
-            let was_split = self.began_before(node.cut_off_at());
+            // If the others never declared this node down, the unreachable members had only hung or crashed.
+            // The recorded keys are then discarded without being counted.
+            let was_partitioned = self.began_before(node.cut_off_at());
             let lost = self.end(|point, writer| {
-                was_split && routing.counts_loss(point, self.writer_in(routing.current(), writer))
+                was_partitioned
+                    && routing.counts_loss(point, self.writer_in(routing.current(), writer))
             });
             if lost > 0 {
                 let lost = counted(lost, "key");
                 warn!(
-                    "{lost} lost a value that was written in the split: a larger version was \
-                     written on the other side"
+                    "{lost} lost a value that was written during the network partition, because the \
+                     other side wrote a higher version"
                 );
             }
         }
     }
 
-    /// Compares another node's entry with that in the table.
+    /// Compares an entry from another node with the local entry in `table`, and records the key if the older
+    /// of the two was written during the partition.
     pub(crate) fn compare(&self, table: &Table, key: Key<'_>, entry: &Entry) {
         let held = table.version(key).unwrap_or(entry.version);
         if self.record(key.point, held, entry.version) {
-            debug!("{key}: a value that was written in the split is superseded");
+            debug!(
+                "{key}: a value written during the network partition was replaced by a higher version"
+            );
         }
     }
 
-    /// Members went out of reach, and were noticed now.
+    /// Starts recording losses, because members were found to be unreachable at the time `now`.
     pub fn begin(&self, now: i64) {
         let since = now - DETECTION_MS;
-        // Until the network has settled, it is the same split.
+        // Further failures before the cluster has settled belong to the same partition, so the earliest
+        // start time is kept.
         let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
     }
 
-    /// Remembers the members, unless the split has begun already.
+    /// Saves the writer ids and addresses of the members, unless a partition is already in progress.
     fn remember_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
         if self.since.load(Relaxed) == 0 {
             let named = |node: NodeId| (writer_of(node.writer_id().into()), node.location);
@@ -95,21 +107,23 @@ impl PartitionLosses {
         }
     }
 
-    /// The number that a writer of the split has in this placement: it returns with a new generation.
+    /// Translates a writer id from the time of the partition into the same node's writer id in `placement`.
+    /// The two can differ, because a node that was declared down returns with a new generation.
     fn writer_in(&self, placement: &Placement, writer: u16) -> u16 {
         let members = self.members.lock();
-        let is_it = |node: &&NodeId| members.get(&writer) == Some(&node.location);
-        let node = placement.members().find(is_it);
+        let is_writer = |node: &&NodeId| members.get(&writer) == Some(&node.location);
+        let node = placement.members().find(is_writer);
         node.map_or(writer, |node| writer_of(node.writer_id().into()))
     }
 
-    /// Had the split begun at that time?
+    /// Returns true if the partition had already started at `time`.
     fn began_before(&self, time: i64) -> bool {
         self.since.load(Relaxed) <= time
     }
 
-    /// The network has settled with all members. Counts the keys that this node is to count, by
-    /// their points and the writers of the lost values, and returns their number.
+    /// Stops recording, because the cluster has settled. Returns the number of recorded keys that this node
+    /// is responsible for, and adds it to the total. `is_mine` decides that from a key's point on the ring
+    /// and the writer id of its lost value.
     pub fn end(&self, is_mine: impl Fn(u32, u16) -> bool) -> usize {
         self.since.store(0, Relaxed);
         let writers = std::mem::take(&mut *self.writers.lock());
@@ -121,8 +135,8 @@ impl PartitionLosses {
         lost
     }
 
-    /// The key of that point has two versions on two nodes, of which one wins. Is the other one a
-    /// loss of the split that was not recorded yet?
+    /// Records a loss for the key at `point`, if its two versions differ and the lower version was written
+    /// during the partition. Returns true if the key was recorded by this call and not before.
     pub fn record(&self, point: u32, one: i64, other: i64) -> bool {
         let since = self.since.load(Relaxed);
         let lost = one.min(other);
@@ -133,7 +147,7 @@ impl PartitionLosses {
         writers.len() < MAX_KEYS && writers.insert(point, writer_of(lost)).is_none()
     }
 
-    /// The keys that were counted in all splits so far.
+    /// Returns the number of keys counted over all partitions so far.
     pub fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }
@@ -144,7 +158,7 @@ mod tests {
     use super::*;
     use crate::store::versions::next_version;
 
-    const SPLIT: i64 = 1_700_000_000_000;
+    const PARTITION_AT: i64 = 1_700_000_000_000;
     const WRITER: u16 = 4;
 
     fn version(millis: i64) -> i64 {
@@ -152,23 +166,23 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_recorded_once_and_only_for_what_was_written_in_the_split() {
+    fn a_key_is_recorded_once_and_only_for_values_written_during_the_partition() {
         let losses = PartitionLosses::default();
         let (before, one, other) = (
-            version(SPLIT - DETECTION_MS - 1),
-            version(SPLIT + 1),
-            version(SPLIT + 2),
+            version(PARTITION_AT - DETECTION_MS - 1),
+            version(PARTITION_AT + 1),
+            version(PARTITION_AT + 2),
         );
-        assert!(!losses.record(1, one, other), "there is no split");
-        losses.begin(SPLIT);
-        losses.begin(SPLIT + 60_000);
+        assert!(!losses.record(1, one, other), "there is no partition");
+        losses.begin(PARTITION_AT);
+        losses.begin(PARTITION_AT + 60_000);
         assert!(
             !losses.record(1, before, one),
-            "it was only written on one side"
+            "the older value was written before the partition"
         );
         assert!(!losses.record(1, one, one));
         assert!(losses.record(1, one, other));
-        assert!(!losses.record(1, other, one), "it is recorded");
+        assert!(!losses.record(1, other, one), "the key is already recorded");
         assert!(losses.record(2, other, one));
         assert_eq!(
             (
@@ -177,8 +191,8 @@ mod tests {
             ),
             (1, 1)
         );
-        assert!(!losses.record(3, one, other), "the split is over");
-        losses.begin(SPLIT);
+        assert!(!losses.record(3, one, other), "the partition is over");
+        losses.begin(PARTITION_AT);
         assert!(losses.record(1, one, other));
         assert_eq!((losses.end(|_, _| true), losses.total()), (1, 2));
     }

@@ -1,12 +1,15 @@
-//! Splits: which calls a node refuses in one, and what it has cost.
+//! Network partitions: which requests a node refuses during a partition, and which writes a partition loses.
 //!
-//! A member that is out of reach may serve clients on the other side of a split. By default both sides go
-//! on. Afterwards the larger version of each key wins, and the [`losses`] are counted.
+//! A member that this node cannot reach may still be serving clients on the other side of a partition. By
+//! default both sides keep serving. When the partition heals, the higher version of each key wins, and
+//! [`losses`] counts the keys that lost a value.
 //!
-//! With `--on-split stop` a node serves only with a lease of the [`consensus`](super::consensus). While a
-//! member runs an older program, it needs `confirmations` instead, by the rules in [`quorum`].
+//! With `--on-split stop`, a node serves only while it holds a lease from the
+//! [`consensus`](super::consensus). If any member runs a version without consensus, nodes need confirmations
+//! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.
 //!
-//! Calls `cluster`. Promises that no key is called missing which may be on the other side (`guard`).
+//! In both modes, a key is never reported as missing if it may exist on the other side of a partition
+//! (`guard`). This module depends on `cluster`.
 
 pub(super) mod confirmations;
 pub(super) mod guard;

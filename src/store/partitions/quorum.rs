@@ -1,14 +1,18 @@
-//! `Quorum`: how `--on-split stop` works while a member runs a program without
-//! [`consensus`](crate::store::consensus). A node serves only while more than half of the members confirm it.
+//! `Quorum`: implements `--on-split stop` while a member runs a version without
+//! [`consensus`](crate::store::consensus). A node serves only while a majority of the members confirm it.
 //!
-//! A node asks the other members several times a second. One confirms that it has the same placement, and
-//! so promises for [`LEASE_MS`] to confirm no node that has gone on without the one that asked. More than
-//! half must have confirmed lately, of each placement on the node's list (as in Raft's joint consensus:
-//! Ongaro and Ousterhout, 2014, section 6). Members whose process has ended or has left do not count. So
-//! at most one side of a split serves. It goes on alone only after the confirmations that were given to
-//! the other side have expired.
+//! Several times a second, each node asks the other members to confirm its placement. A member confirms if it
+//! has the same placement. By confirming, it promises that for the next [`LEASE_MS`] it will not confirm any
+//! node that has continued without the node that asked.
 //!
-//! Only the rates of the clocks matter, not what they show.
+//! During a rebalance a node uses several placements, and it needs recent confirmations from a majority of
+//! each of them. This is the idea of Raft's joint consensus (Ongaro and Ousterhout, 2014, section 6). Members
+//! that have exited or left are not counted.
+//!
+//! Any two majorities overlap, so at most one side of a network partition serves. That side continues alone
+//! only after the confirmations that it gave to the other side have expired.
+//!
+//! The clocks must run at about the same rate, but they do not have to show the same time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,27 +21,28 @@ use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::Routing;
 
-/// How long a confirmation counts, since it was asked for. Less than the time in which a member
-/// that does not reply is declared down.
+/// How long a confirmation is valid, measured from when it was requested. This is shorter than the time it
+/// takes to declare a silent member down.
 pub const LEASE_MS: u64 = 2_000;
 
-/// A node without enough confirmations for so long refuses calls at once, and does not wait for
-/// them. They are missing for a moment when the members change.
+/// After this long without enough confirmations, a node refuses requests instead of letting them wait. The
+/// grace period is needed because confirmations are briefly missing whenever the members change.
 const PATIENCE_MS: u64 = 1_000;
 
-/// Confirmations that one node has received and given. Times are milliseconds of its own clock.
+/// The confirmations that one node has received and given. Times are milliseconds on that node's clock.
 #[derive(Debug, Default)]
 pub struct Quorum {
-    /// The latest confirmation of each member: when it was asked for, and of which placement.
+    /// The latest confirmation from each member, with the time of the request and the confirmed placement.
     confirmed: BTreeMap<NodeId, (u64, Arc<Placement>)>,
     /// When this node last confirmed each member.
     promised: BTreeMap<NodeId, u64>,
-    /// Since when it may not serve.
+    /// Since when this node has lacked the confirmations that it needs to serve.
     lost_at: Option<u64>,
 }
 
 impl Quorum {
-    /// Does this node confirm `member`, which has that placement?
+    /// Decides whether to confirm `member`, whose placement has the id `placement_id`. If so, records the
+    /// promise and returns true.
     pub fn confirm(
         &mut self,
         now: u64,
@@ -45,9 +50,10 @@ impl Quorum {
         routing: &Routing,
         out_of_reach: &[Location],
     ) -> bool {
-        // Also one that leaves: it must be able to finish its writes and to hand its keys over.
+        // A member that is leaving is confirmed although it is not in the placement. It must be able to
+        // commit its pending writes and to hand its keys over.
         let is_same = routing.current().id() == placement_id && !routing.is_gone(member);
-        if !is_same || !self.is_free(now, out_of_reach) {
+        if !is_same || self.is_bound_to_unreachable(now, out_of_reach) {
             return false;
         }
         self.promised.retain(|_, at| now < *at + LEASE_MS);
@@ -55,58 +61,71 @@ impl Quorum {
         true
     }
 
-    /// `member` has confirmed this placement. It was asked at that time.
+    /// Records that `member` has confirmed `placement`, in reply to a request that was sent at `asked_at`.
     pub fn record(&mut self, asked_at: u64, member: NodeId, placement: Arc<Placement>) {
         self.confirmed.insert(member, (asked_at, placement));
     }
 
-    /// Until when the node of that snapshot may serve.
+    /// Returns the time until which this node may serve with the snapshot `routing`, or 0 if it lacks the
+    /// confirmations for that.
     pub fn until(&mut self, now: u64, routing: &Routing, out_of_reach: &[Location]) -> u64 {
-        if !self.is_free(now, out_of_reach) {
+        // An unreachable member may still be serving on a confirmation from this node. If this node served
+        // without that member already, both sides of the partition would be serving.
+        if self.is_bound_to_unreachable(now, out_of_reach) {
             return 0;
         }
         let is_out_of_reach =
             |node: &NodeId| routing.is_gone(node) && out_of_reach.contains(&node.location);
-        // One that was given before a member went out of reach may still count for that member.
+        // A peer that confirmed a placement containing the unreachable member may be confirming that member
+        // too. Such a confirmation is no permission to continue without the member, so it is discarded.
         let has_out_of_reach = |placement: &Placement| placement.members().any(is_out_of_reach);
         self.confirmed
             .retain(|node, (_, placement)| !routing.is_gone(node) && !has_out_of_reach(placement));
-        let until_of = |placement: &Arc<Placement>| {
-            let mut times: Vec<u64> = Vec::new();
+        let majority_until = |placement: &Arc<Placement>| {
+            let mut expiries: Vec<u64> = Vec::new();
             for node in placement.members() {
-                match self.confirmed.get(node) {
-                    _ if node == routing.me() => times.push(u64::MAX),
-                    Some((asked_at, _)) => times.push(asked_at + LEASE_MS),
-                    None if routing.is_gone(node) && !is_out_of_reach(node) => (),
-                    None => times.push(0),
+                if node == routing.me() {
+                    expiries.push(u64::MAX);
+                } else if let Some((asked_at, _)) = self.confirmed.get(node) {
+                    expiries.push(asked_at + LEASE_MS);
+                } else if !routing.is_gone(node) || is_out_of_reach(node) {
+                    // This member may be running on the other side, so it counts against the majority.
+                    // Only members that have exited or left are not counted at all.
+                    expiries.push(0);
                 }
             }
-            times.sort_unstable_by(|one, other| other.cmp(one));
-            // More than half have one that counts at least until then. Nobody is left to ask if all
-            // others have left.
-            times.get(times.len() / 2).copied().unwrap_or(u64::MAX)
+            // With the latest expiry first, the entry at index n / 2 completes a majority. The list is empty
+            // if all members have left, and then there is nobody to ask.
+            expiries.sort_unstable_by(|one, other| other.cmp(one));
+            expiries
+                .get(expiries.len() / 2)
+                .copied()
+                .unwrap_or(u64::MAX)
         };
         let placements = routing.placements().iter();
-        placements.map(until_of).min().unwrap_or(0)
+        placements.map(majority_until).min().unwrap_or(0)
     }
 
-    /// Has this node lost its confirmations for longer than a change of the members takes? It may
-    /// serve until that time.
+    /// Returns true if this node has lacked confirmations for longer than a normal membership change takes.
+    /// `until` is the time until which the node may serve.
     pub fn is_lost(&mut self, now: u64, until: u64) -> bool {
-        let lost_at = (now >= until).then(|| self.lost_at.unwrap_or(now));
-        self.lost_at = lost_at;
-        lost_at.is_some_and(|at| now - at >= PATIENCE_MS)
+        if now < until {
+            self.lost_at = None;
+            return false;
+        }
+        let lost_at = *self.lost_at.get_or_insert(now);
+        now - lost_at >= PATIENCE_MS
     }
 
-    /// The time without confirmations so far does not count.
+    /// Resets the time that this node has spent without confirmations, so that the grace period starts again.
     pub fn forget_loss(&mut self) {
         self.lost_at = None;
     }
 
-    /// Has this node promised nothing to a member out of reach?
-    fn is_free(&self, now: u64, out_of_reach: &[Location]) -> bool {
+    /// Returns true if an unreachable member still holds a valid confirmation from this node.
+    fn is_bound_to_unreachable(&self, now: u64, out_of_reach: &[Location]) -> bool {
         let mut promised = self.promised.iter();
-        promised.all(|(node, at)| now >= *at + LEASE_MS || !out_of_reach.contains(&node.location))
+        promised.any(|(node, at)| now < *at + LEASE_MS && out_of_reach.contains(&node.location))
     }
 }
 
