@@ -51,7 +51,8 @@ fn find(
 ) -> Result<Location, Error> {
     let last = FIRST_PORT + PORTS - 1;
     let mut failure = Error::NoPeer(format!(
-        "no {service_type} found on localhost at ports {FIRST_PORT} to {last}: name a peer with -h"
+        "no {service_type} found on localhost at ports {FIRST_PORT} to {last}: specify a \
+         peer with -h"
     ));
     for port in (FIRST_PORT..=last).filter(|port| own.is_none_or(|own| own.port() != *port)) {
         let location = Location::new("127.0.0.1", port)?;
@@ -60,7 +61,7 @@ fn find(
             Ok(true) => return Ok(location),
             Ok(false) => (),
             Err(e @ Error::Tls(..)) if !matches!(failure, Error::Tls(..)) => failure = e,
-            Err(e) => debug!("probe of {location}: {e}"),
+            Err(e) => debug!("no peer at {location}: {e}"),
         }
     }
     Err(failure)

@@ -110,8 +110,9 @@ impl Endpoint {
         let location = Location::from(SocketAddr::new(address, server.port()));
         if identity.is_none() && !listen.iter().all(IpAddr::is_loopback) {
             warn!(
-                "there is no TLS: anyone who can connect to {location} can read, write and delete \
-                 everything; give --tls-cert, --tls-key and --tls-ca, or --advertise 127.0.0.1"
+                "TLS is not enabled: anyone who can connect to {location} can read, write \
+                 and delete everything; use --tls-cert, --tls-key and --tls-ca to enable \
+                 TLS, or --advertise 127.0.0.1 to accept local connections only"
             );
         }
         Ok(Endpoint {
@@ -164,8 +165,9 @@ fn check_advertised(address: IpAddr) -> Result<IpAddr, Error> {
     let is_broadcast = address == IpAddr::V4(Ipv4Addr::BROADCAST);
     if address.is_unspecified() || address.is_multicast() || is_broadcast {
         return Err(Error::Usage(format!(
-            "no node can be reached at {address}: advertise an address of this host; did you mean \
-             --bind {address}?"
+            "cannot advertise {address}, because other nodes cannot connect to that \
+             address: advertise a specific address of this host; did you mean --bind \
+             {address}?"
         )));
     }
     Ok(address)
@@ -184,7 +186,7 @@ fn bind_http(options: &BindOptions) -> Result<Option<Server>, Error> {
         "http"
     };
     let at = SocketAddr::new(socket.ip(), server.port());
-    info!("{scheme}://{at}/ shows this node");
+    info!("{scheme}://{at}/ is the status page of this node");
     Ok(Some(server))
 }
 
@@ -204,7 +206,8 @@ fn bind_first_free(
     let (first, last) = (*options.ports.start(), *options.ports.end());
     if first < last && failure.kind() == io::ErrorKind::AddrInUse {
         return Err(Error::Usage(format!(
-            "ports {first} to {last} of {address} are all in use: name another with -p"
+            "ports {first} to {last} of {address} are all in use: choose another port with \
+             -p"
         )));
     }
     Err(Error::Bind(SocketAddr::new(address, first).into(), failure))

@@ -46,13 +46,19 @@ impl Location {
             return bad("a location needs an address".into());
         }
         if address.len() > MAX_ADDRESS {
-            return bad(format!("an address has at most {MAX_ADDRESS} bytes"));
+            return bad(format!(
+                "an address must not be longer than {MAX_ADDRESS} bytes"
+            ));
         }
         if address.chars().any(|c| c.is_whitespace() || c.is_control()) {
-            return bad(format!("{address:?} is not an address"));
+            return bad(format!(
+                "{address:?} is not an address: it contains white space or control characters"
+            ));
         }
         if port == 0 {
-            return bad(format!("port 0 of {address} cannot be reached"));
+            return bad(format!(
+                "port 0 of {address} cannot be reached: use a port from 1 to 65535"
+            ));
         }
         Ok(Location {
             name: format!("{address}:{port}").into(),
@@ -131,7 +137,8 @@ impl TryFrom<&locator::Location> for Location {
         let location = Location::new(address, wire.port.unwrap_or(0) as u16)?;
         if address.parse::<IpAddr>().is_err() {
             return Err(BadLocation(format!(
-                "{address:?} is not an IP address, as a node's must be"
+                "{address:?} is not an IP address: a node's location must not use a host \
+                 name"
             )));
         }
         Ok(location)

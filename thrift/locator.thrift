@@ -1,20 +1,22 @@
 /**
- * The location service: every node knows every node, and consistent hashing tells which of
- * them a key belongs to.
+ * The location service. Every node knows all members of its cluster, and uses consistent hashing
+ * to find the node that owns a key.
  *
- * Names, order and field ids up to `get_node` are those of thrifty-p2p (2009) and never
- * change: nodes of that program take part in the same network. `exchange`, `members` and
- * `ping_req` are additions. A legacy node answers them with "unknown method" and is then
- * called by the original's methods only.
+ * The names, their order and the field ids up to `get_node` come from the original thrifty-p2p, a
+ * Python program of 2009. They never change, because nodes that run that program ("legacy nodes")
+ * can be members of the same cluster. The methods after `get_node` are additions. A legacy node
+ * answers them with "unknown method", and its peers then call only the original methods on it.
+ *
+ * In the names of fields and methods, "network" means the cluster.
  */
 
-/** Where a node is reached. The port's 16 bits are those of an unsigned number. */
+/** The address and port of a node. Read the 16 bits of `port` as an unsigned number. */
 struct Location {
     1: string address,
     2: i16 port,
 }
 
-/** The state of a member. At an equal incarnation a later value supersedes an earlier one. */
+/** The state of a member. If two records have the same incarnation, the higher status wins. */
 enum Status {
     ALIVE = 0,
     SUSPECT = 1,
@@ -22,119 +24,128 @@ enum Status {
     LEFT = 3,
 }
 
-/** One node's record of one location. Records merge by the larger (incarnation, status). */
+/**
+ * What one node knows about one member. When two records of the same location are merged, the
+ * record with the larger (incarnation, status) wins.
+ */
 struct Member {
     1: Location location,
-    /** Raised by the member itself, when it starts and when it refutes a suspicion. */
+    /** The version of the record. The member raises it when it starts and when it refutes a
+     * suspicion. */
     2: i64 incarnation,
     3: Status status,
-    /** The incarnation with which the process became a member. Changed by a restart and by a
-     * return after being declared down, not by refuting a suspicion. 0 for a legacy node. */
+    /** The incarnation with which the process became a member. It changes when the process restarts
+     * or returns after being declared down, but not when it refutes a suspicion. It is 0 for a
+     * legacy node. */
     4: i64 generation,
-    /** What its operator says about it, such as its `zone`: at most 4 KiB in all. Set by the member
-     * itself, and the same for all its life. A legacy node has none. */
+    /** Labels that the operator gave the member, such as its `zone`, at most 4 KiB in total. The
+     * member sets its own tags, and they do not change while it runs. A legacy node has no tags. */
     5: optional map<string, string> tags,
-    /** In how many milliseconds the sender forgets a member that is gone. Who learns of it here
-     * forgets it at the same time. */
+    /** For a member that is down or has left: the milliseconds until the sender deletes this record.
+     * A receiver that did not have the record yet deletes it at the same time. */
     6: optional i64 forget_in,
-    /** It is DOWN, and its process is known to have ended. Otherwise it may be running. */
+    /** True if the member is DOWN and its process is known to have exited. Otherwise a DOWN member
+     * may still be running. */
     7: optional bool has_ended,
 }
 
-/** The state that one node sends another about the members of its network. */
+/** The membership information that one node sends to another. */
 struct Gossip {
     1: Location sender,
-    /** The service type, a slash and the network's id. A node that joins has no slash and no id yet,
-     * and takes those of its peer. Networks of different names do not merge. */
+    /** The cluster name: the service type, a slash and the cluster id. A node that is still joining
+     * may send only the service type, and then adopts the id of its peer. Clusters with different
+     * names do not merge. */
     2: string network,
-    /** A sum over all live records, independent of their order: equal digests, equal rings. */
+    /** The sum of the hashes of all live members' records. Nodes with equal digests have equal rings. */
     3: i64 membership_digest,
-    /** Recent changes, corrections, or every record of the sender. */
+    /** Recent changes, corrections to the receiver's records, or all records of the sender. */
     4: list<Member> members,
-    /** In a request: `members` is everything the sender knows; reply with the rest. */
+    /** True in a request if `members` holds all records of the sender. The reply then holds the
+     * records that the sender lacks. */
     5: bool full,
-    /** In a reply: the request changed the sender's table. */
+    /** True in a reply if the request changed the member table of the replying node. */
     6: bool learned,
-    /** In the reply to `members`: the peer through which the sender is joining. It has not joined
-     * yet, and nobody joins through it. */
+    /** Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
+     * through which the sender is trying to join. Other nodes do not join through such a sender. */
     7: optional Location joins,
 }
 
-/** What has happened to a member, as the callee of `events` has seen it. */
+/** The kinds of membership events that `events` returns, as seen by the node that was called. */
 enum EventKind {
-    /** It was added to the ring. */
+    /** The member was added to the ring. */
     JOINED = 0,
-    /** It announced that it leaves, and is off the ring. */
+    /** The member announced that it is leaving, and was removed from the ring. */
     LEFT = 1,
-    /** It does not reply, and has time to refute. */
+    /** The member does not reply. It will be declared down unless it refutes the suspicion in time. */
     SUSPECTED = 2,
-    /** It has refuted a suspicion. */
+    /** The member has refuted a suspicion by showing that it is alive. */
     REFUTED = 3,
-    /** It could not be reached, and is off the ring. */
+    /** The member could not be reached, and was removed from the ring. */
     DOWN = 4,
-    /** Its process has restarted, or has returned after it was declared down. */
+    /** The member's process has restarted, or has returned after being declared down. */
     RESTARTED = 5,
-    /** It has other tags than the process there before it. */
+    /** The member's tags differ from the tags of the previous process at the same location. */
     TAGS_CHANGED = 6,
-    /** Keys have other owners: see `moved`. */
+    /** Some keys have a new owner. The field `moved` says how many. */
     RING_CHANGED = 7,
-    /** Something else that the callee has logged about members: see `text`. */
+    /** Any other membership message that the node has logged. The field `text` has the message. */
     NOTICE = 8,
 }
 
-/** An event. */
+/** A membership event. */
 struct Event {
-    /** One more than that of the event before. Numbers of other nodes and processes differ. */
+    /** The sequence number, which grows by one with each event. Numbers from different nodes or
+     * processes cannot be compared. */
     1: i64 sequence,
-    /** When the callee logged it, in milliseconds since 1970. */
+    /** The time at which the node logged the event, in milliseconds since 1970. */
     2: i64 at,
     3: EventKind kind,
     4: optional Location location,
-    /** Of a member that was added or removed, or has restarted, its tags. */
+    /** The member's tags, if the member was added or removed, has restarted, or has new tags. */
     5: optional map<string, string> tags,
-    /** The share of all keys that have another owner, from 0 to 1. */
+    /** For RING_CHANGED: the fraction of all keys that have a new owner, from 0 to 1. */
     6: optional double moved,
-    /** The line of the callee's log. */
+    /** The event as a line of the node's log. */
     7: string text,
 }
 
-/** The events after a number. */
+/** The reply to `events`. */
 struct Events {
     1: list<Event> events,
-    /** The number of the last event: what to ask for next. */
+    /** The sequence number of the latest event. Pass it as `after` in the next call. */
     2: i64 last,
-    /** Some are missing: ask for the `members`. */
+    /** True if some of the requested events are not available. Call `members` for the current state. */
     3: bool is_gap,
 }
 
-/** Where a node has its time from. A node takes the time of a peer with a later source. */
+/** Where a node got its time from. A node adopts the time of a peer whose source has a higher value. */
 enum TimeSource {
-    /** The wall clock of its host: it has not joined yet. */
+    /** The wall clock of the node's host. The node has not joined a cluster yet. */
     HOST = 0,
-    /** What nodes have saved, and their wall clocks: the network is starting again. */
+    /** An estimate from saved times and wall clocks, used while a whole cluster restarts from disk. */
     DISK = 1,
-    /** The running network. */
+    /** The time of the running cluster. */
     NETWORK = 2,
 }
 
 /** The clocks of a node, in milliseconds since 1970. */
 struct NetworkTime {
-    /** As in `Gossip`. */
+    /** The cluster name, as in `Gossip`. */
     1: string network,
     2: TimeSource source,
-    /** The time of incarnations and versions. It began as the first node's date, and ignores steps
-     * of wall clocks. */
+    /** The cluster time, on which incarnations and versions are based. It started as the wall-clock
+     * time of the first node, and is not affected when a wall clock is set forward or back. */
     3: i64 time,
-    /** With the source DISK: a time that some node has seen pass. */
+    /** If the source is DISK: a lower bound for the cluster time, which some node has already seen. */
     4: i64 earliest,
-    /** The wall clock of its host. */
+    /** The wall-clock time of the node's host. */
     5: i64 date,
 }
 
 service Base {
     void ping(),
     string service_type(),
-    /** The service's type and those that it extends, base first. */
+    /** Returns the type of the service and the types that it extends, with the base type first. */
     list<string> service_types(),
     oneway void debug(),
     oneway void die(),
@@ -145,31 +156,44 @@ service Locator extends Base {
     oneway void remove(1: Location location, 2: list<Location> authorities),
     oneway void add(1: Location location, 2: list<Location> authorities),
     list<Location> get_all(),
-    /** The key's bytes are hashed as they are; on the wire `binary` is the original's `string`. */
+    /**
+     * Returns the owner of a key. The bytes of the key are hashed unchanged. The original interface
+     * declares the key as `string`, which is the same as `binary` on the wire.
+     */
     Location get_node(1: binary key),
 
-    /** Heartbeat, gossip and anti-entropy in one: the reply holds corrections, changes and the callee's digest. */
+    /**
+     * Exchanges membership records. This one call serves as heartbeat, gossip and anti-entropy. The
+     * reply holds corrections to the caller's records, recent changes, and the node's digest.
+     */
     Gossip exchange(1: Gossip gossip),
-    /** Every record of the callee, which learns nothing. For programs that show the network. */
+    /** Returns all member records of the node without changing them. Meant for status tools. */
     Gossip members(),
-    /** Does the callee reach that location now? An indirect probe before a member is suspected. */
+    /**
+     * Returns true if the node can reach `location` right now. A caller uses this as an indirect
+     * probe before it suspects a member.
+     */
     bool ping_req(1: Location location),
     /**
-     * Makes the connection one to that member, of which the callee copies all bytes in both
-     * directions, for a caller whose own link to the member is cut. After `false` it stays what it
-     * was: the callee does not know the member, cannot reach it, or (without TLS) is on its host.
+     * Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
+     * that member directly. After returning true, the node relays all bytes in both directions.
+     * Returns false, and leaves the connection as it was, if the node does not know the member, cannot
+     * reach it, or (without TLS) runs on the same host as the member.
      */
     bool tunnel(1: Location location),
     /**
-     * An operator declares a member gone that is down, and does not reply that its process has
-     * ended: it never returns with what it held. False if the callee knows no such member.
+     * Lets an operator declare that a down member is gone for good, when there is no proof that its
+     * process has exited. The operator promises that the member will never return with its data.
+     * Returns false if the node knows no such member.
      */
     bool declare_gone(1: Location location),
     /**
-     * The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
-     * there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
+     * Returns the events whose sequence numbers are greater than `after`. A node keeps its latest
+     * 1,000 events. Pass 0 to get all of them, or a negative number to get only `last`. If there is no
+     * new event, the call waits for up to `timeout_ms`, but at most 30 s. It fails if 256 callers are
+     * already waiting.
      */
     Events events(1: i64 after, 2: i32 timeout_ms),
-    /** The callee's clocks. Nodes of earlier releases do not know the method. */
+    /** Returns the node's clocks. Nodes of earlier releases may not know this method. */
     NetworkTime network_time(),
 }

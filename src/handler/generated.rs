@@ -97,7 +97,9 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
     fn handle_events(&self, after: i64, timeout_ms: i32) -> thrift::Result<locator::Events> {
         let timeout = Duration::from_millis(timeout_ms.max(0) as u64);
         let events = self.node().events(after, timeout);
-        events.ok_or_else(|| "too many callers wait for events".into())
+        events.ok_or_else(|| {
+            "too many callers are already waiting for events: try again later".into()
+        })
     }
 
     fn handle_network_time(&self) -> thrift::Result<locator::NetworkTime> {
@@ -112,7 +114,7 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
 /// Decodes the location of a oneway call. Logs why it is malformed, since there is no reply.
 fn parse_location(method: &str, location: &locator::Location) -> Option<Location> {
     Location::try_from(location)
-        .inspect_err(|e| warn!("ignored a {method}: {e}"))
+        .inspect_err(|e| warn!("ignored a call to {method}() with an invalid location: {e}"))
         .ok()
 }
 

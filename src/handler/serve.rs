@@ -27,7 +27,8 @@ where
 {
     let endpoint = handler.endpoint();
     if endpoint.take_http_server().is_some() {
-        let reason = "a service without a network has nothing to show by HTTP";
+        let reason =
+            "HTTP is only available for cluster nodes, and this service does not join a cluster";
         return Err(Error::Usage(reason.into()));
     }
     while_serving(&handler, processor, || {
@@ -73,7 +74,7 @@ where
                 node.failure().map(|()| handler.cleanup())
             }
             Err(_) if node.endpoint().shutdown().is_requested() => {
-                info!("ended before it had joined a network");
+                info!("this node was stopped before it had joined a cluster");
                 if node.has_started() {
                     node.leave();
                 }

@@ -69,12 +69,15 @@ pub enum EventKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RejectReason {
     /// This number of records had no location, no status, or an impossible incarnation.
-    #[error("{0} records cannot be read")]
+    #[error("{0} member records are malformed")]
     Unreadable(usize),
     /// An incarnation is too far ahead of this node's clock: one of the two clocks is wrong.
-    #[error("an incarnation is far in the future: this node's clock or the sender's is wrong")]
+    #[error(
+        "a member record has a timestamp (incarnation) far in the future: check the clocks of \
+     this node and of the sender"
+    )]
     ClockSkew,
     /// The table has its maximum of live members.
-    #[error("the table of members is full")]
+    #[error("this node already knows the maximum number of live members")]
     TableFull,
 }

@@ -50,16 +50,18 @@ impl TryFrom<locator::Gossip> for Gossip {
     fn try_from(wire: locator::Gossip) -> Result<Gossip, String> {
         let sender = wire.sender.unwrap_or_default();
         let sender = Location::try_from(&sender);
-        let sender = sender.map_err(|e| format!("a gossip without a valid sender: {e}"))?;
+        let sender = sender.map_err(|e| format!("the gossip message has no valid sender: {e}"))?;
         let network = wire.network.unwrap_or_default();
         let has_control = network.chars().any(char::is_control);
         if network.is_empty() || network.len() > MAX_NETWORK_NAME || has_control {
-            return Err("a gossip without a valid network name".into());
+            return Err("the gossip message has no valid cluster name".into());
         }
         let records = wire.members.unwrap_or_default();
         if records.len() > MAX_RECORDS {
             let count = records.len();
-            return Err(format!("a gossip of {count} records, over {MAX_RECORDS}"));
+            return Err(format!(
+                "the gossip message has {count} records, but at most {MAX_RECORDS} are accepted"
+            ));
         }
         let members: Vec<Member> = records.iter().filter_map(Member::from_wire).collect();
         let forget_in = |record: &locator::Member| {

@@ -24,10 +24,14 @@ impl Tags {
     pub fn new(tags: BTreeMap<String, String>) -> Result<Tags, String> {
         for (name, value) in &tags {
             if name.is_empty() || name.contains('=') {
-                return Err(format!("{name:?} is no name of a tag"));
+                return Err(format!(
+                    "{name:?} is not a valid tag name: a name must not be empty or contain '='"
+                ));
             }
             if name.chars().chain(value.chars()).any(char::is_control) {
-                return Err(format!("the tag {name:?} has control characters"));
+                return Err(format!(
+                    "the tag {name:?} must not contain control characters"
+                ));
             }
         }
         let bytes: usize = tags
@@ -36,7 +40,7 @@ impl Tags {
             .sum();
         if bytes > MAX_TAGS {
             return Err(format!(
-                "tags of {bytes} bytes: at most {MAX_TAGS} are accepted"
+                "the tags have {bytes} bytes in total, but at most {MAX_TAGS} are accepted"
             ));
         }
         Ok(Tags(Arc::new(tags)))
@@ -50,7 +54,7 @@ impl Tags {
         let mut tags = BTreeMap::new();
         for text in texts {
             let Some((name, value)) = text.split_once('=') else {
-                return Err(format!("{text:?} is no tag: write NAME=VALUE"));
+                return Err(format!("{text:?} is not a valid tag: write NAME=VALUE"));
             };
             if tags.insert(name.to_owned(), value.to_owned()).is_some() {
                 return Err(format!("the tag {name:?} is given twice"));
@@ -110,11 +114,14 @@ mod tests {
         assert!(parse(&[&format!("a={long}")]).is_ok());
         for (tags, part) in [
             (["zone"].as_slice(), "write NAME=VALUE"),
-            (&["=b1"], "is no name"),
+            (&["=b1"], "not a valid tag name"),
             (&["a\tb=1"], "control characters"),
             (&["a=\u{1b}[2J"], "control characters"),
             (&["a=1", "a=1"], "given twice"),
-            (&[&format!("aa={long}")], "4097 bytes: at most 4096"),
+            (
+                &[&format!("aa={long}")],
+                "4097 bytes in total, but at most 4096",
+            ),
             (&["a=1", &format!("b={long}")], "at most 4096"),
         ] {
             let why = parse(tags).unwrap_err();

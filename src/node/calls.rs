@@ -93,7 +93,7 @@ impl Node {
             }
             Ok(_) => false,
             Err(e) => {
-                debug!("no tunnel: {e}");
+                debug!("cannot open a tunnel: {e}");
                 false
             }
         }

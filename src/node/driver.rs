@@ -85,7 +85,7 @@ impl Node {
             let token = action.token;
             let call = move || node.call_and_report(&action);
             if let Err(e) = thread::Builder::new().name("caller".into()).spawn(call) {
-                warn!("a call to a peer was not made: {e}");
+                warn!("skipped a call to a peer because no thread could be started: {e}");
                 self.decide(|membership, now| membership.lose_call(now, token));
             }
         }
@@ -157,7 +157,7 @@ impl Node {
         };
         let outcome = agreed.and_then(|()| self.call(timeout, peer, request));
         if let Err(Error::Io(e)) = &outcome {
-            warn!("a call to {peer} was not made: {e}");
+            warn!("skipped a call to {peer} because of a local error: {e}");
             return None;
         }
         Some(outcome.map_err(|e| {

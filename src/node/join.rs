@@ -78,7 +78,7 @@ impl Node {
         let Some(peer) = peer else {
             let is_returning = self.shared.state.lock().is_returning;
             if is_returning {
-                info!("Returning to the network {}...", self.network());
+                info!("Returning to the cluster {}...", self.network());
             } else {
                 info!("Initiating the network...");
                 let id = random_bits() as u64;
@@ -109,7 +109,8 @@ impl Node {
         }
         drop(state);
         info!(
-            "waiting {CALLER_TIMEOUT:?} for members that know this address; --bootstrap does not wait"
+            "waiting {CALLER_TIMEOUT:?} in case an existing cluster contacts this address; \
+             use --bootstrap to start a new cluster without waiting"
         );
         let deadline = Instant::now() + CALLER_TIMEOUT;
         loop {
@@ -150,7 +151,10 @@ impl Node {
             };
             let gossip = self.call(CHECK_TIMEOUT, &peer, |peer| peer.get_all());
             let count = counted(gossip.map_or(0, |nodes| nodes.len()), "node");
-            info!("found a {service_type} of {count} at {peer}; --bootstrap starts another");
+            info!(
+                "found a {service_type} cluster of {count} at {peer}; use --bootstrap to start \
+             a separate cluster instead"
+            );
             return self.wait_for_peer(service_type, &[peer]);
         }
         self.wait_for_peer(service_type, peers)
@@ -189,7 +193,9 @@ impl Node {
             }
             if let Some((peer, gossip)) = waits {
                 self.shared.state.lock().joins = Some(peer.clone());
-                let why = format!("{peer} has not joined a network yet: it waits for a peer too");
+                let why = format!(
+                    "{peer} has not joined a cluster yet, because it is also waiting for a peer"
+                );
                 if self.is_first_of_circle(gossip) && self.claim_founding(peer, &others) {
                     return Ok(None);
                 }
@@ -268,9 +274,9 @@ impl Node {
         let (named, address) = (&gossip.sender, peer.address());
         if !is_loopback(peer) && is_loopback(named) && !ip(peer).is_some_and(is_own_address) {
             return Err(Error::NoPeer(format!(
-                "the node at {peer} advertises {named}, which leads every other host to itself: \
-                 start it with --advertise and an address that others reach, such as {address}, or \
-                 let its host name resolve to one"
+                "the node at {peer} advertises {named}, a loopback address that other hosts \
+                 cannot reach: restart that node with --advertise and a reachable address \
+                 such as {address}, or make its host name resolve to a reachable address"
             )));
         }
         Ok(Some(gossip))
@@ -369,14 +375,18 @@ fn is_loopback(location: &Location) -> bool {
 fn not_joined(peer: &Location, state: &State) -> Error {
     Error::NoPeer(match state.membership.status_of(peer) {
         Some(Status::Left) => format!(
-            "{peer} is leaving its network, and no other node of it replies: name a node that stays"
+            "{peer} is leaving its cluster, and no other member replies: join through a \
+             node that is staying in the cluster"
         ),
-        _ => format!("{peer} replies, but this node did not become a member in time"),
+        _ => format!(
+            "timed out while joining the cluster through {peer}, although that peer is \
+         reachable"
+        ),
     })
 }
 
 fn interrupted() -> Error {
-    Error::NoPeer("ended before it had joined a network".into())
+    Error::NoPeer("this node was stopped before it had joined a cluster".into())
 }
 
 fn wrong_network(peer: &Location, found: &str, expected: &str) -> Error {

@@ -42,7 +42,7 @@ impl Node {
         let network = membership.network().clone();
         drop(state);
         info!(
-            "{} of network {network} knows {}, digest {digest:016x}:",
+            "{} in cluster {network} knows {}, digest {digest:016x}:",
             self.location(),
             counted(live, "live member")
         );
@@ -58,7 +58,7 @@ impl Node {
         while let Some(pending) = self.next_events() {
             if pending.dropped > 0 {
                 let dropped = counted(pending.dropped, "membership event");
-                let text = format!("not logged: {dropped}");
+                let text = format!("the log omits {dropped} because the event queue was full");
                 warn!("{text}");
                 self.keep_event(Kind::NOTICE, text, None, None);
             }
@@ -67,7 +67,7 @@ impl Node {
             let before = std::mem::replace(&mut ring, self.ring());
             if !Arc::ptr_eq(&before, &ring) {
                 let moved = before.moved(&ring);
-                let text = format!("{:.1} % of all keys have another owner", moved * 100.0);
+                let text = format!("{:.1} % of all keys have a new owner", moved * 100.0);
                 self.keep_event(Kind::RING_CHANGED, text, None, Some(moved));
             }
             events.retain(Event::is_ring_change);
@@ -144,20 +144,22 @@ fn describe(event: &Event) -> String {
         EventKind::Down => format!("removed {at}: it is down"),
         EventKind::Left => format!("removed {at}: it left"),
         EventKind::Restarted => format!("restarted {at}"),
-        EventKind::TagsChanged => format!("{at} has other tags: {}", event.tags),
-        EventKind::Refuted(number) => format!("refuted suspicion; incarnation is now {number}"),
+        EventKind::TagsChanged => format!("{at} has new tags: {}", event.tags),
+        EventKind::Refuted(number) => {
+            format!("refuted suspicion that this node had failed; its incarnation is now {number}")
+        }
         EventKind::Suspected => format!("suspecting {at}: no response"),
-        EventKind::SuspectedByOthers => format!("others suspect {at}: no response"),
-        EventKind::RefutedByMember => format!("{at} has refuted a suspicion"),
+        EventKind::SuspectedByOthers => format!("other members suspect {at}: no response"),
+        EventKind::RefutedByMember => format!("{at} has refuted a suspicion and is alive"),
         EventKind::LinkCut(other) => {
-            format!("the link to {at} is cut: it does not reply to this node, but to {other}")
+            format!("the link to {at} is cut: this node cannot reach it directly, but {other} can")
         }
         EventKind::LinkRestored => format!("the link to {at} is restored"),
-        EventKind::Exited => format!("the process at {at} has ended"),
+        EventKind::Exited => format!("the process at {at} has exited"),
         EventKind::DeclaredGone => format!("{at} was declared gone by an operator"),
         EventKind::LegacyPeer => format!("{at} is a legacy node"),
-        EventKind::ForeignNetwork(network) => format!("{at} is of another network: {network}"),
-        EventKind::GossipRejected(why) => format!("rejected gossip of {at}: {why}"),
+        EventKind::ForeignNetwork(network) => format!("{at} belongs to another cluster: {network}"),
+        EventKind::GossipRejected(why) => format!("rejected gossip from {at}: {why}"),
         EventKind::ProcessPaused(time) => {
             format!("this process was paused for {:.1} s", time.as_secs_f64())
         }

@@ -63,8 +63,8 @@ impl Node {
         };
         if ahead < -limit || (ahead > limit && is_rejected()) {
             return Err(Error::NoPeer(format!(
-                "your clock is {} {peer}, whose release needs clocks that differ by less than a day: \
-                 set the clock that is wrong",
+                "your clock is {} {peer}, which runs an older release that requires clocks \
+                 to differ by less than a day: correct whichever clock is wrong",
                 difference(ahead)
             )));
         }
@@ -114,9 +114,9 @@ impl Node {
         };
         *logged = ahead;
         match ahead {
-            0 => info!("your clock agrees with those of the other members again"),
+            0 => info!("your clock agrees with the clocks of the other members again"),
             _ => warn!(
-                "your clock is {} {peer}: this node goes by the network's time",
+                "your clock is {} {peer}: this node uses the cluster time instead",
                 difference(ahead)
             ),
         }

@@ -169,7 +169,7 @@ impl Dialer {
         if is_open.map_err(|e| Error::of_call(&via, e))? {
             return Ok(stream);
         }
-        let failure = format!("not reached by way of {via}");
+        let failure = format!("the direct link is cut, and {via} could not open a tunnel to it");
         let failure = io::Error::new(io::ErrorKind::HostUnreachable, failure);
         Err(Error::Unreachable(location.clone(), failure))
     }

@@ -93,7 +93,7 @@ impl Protocol for Thrift {
                 // It is idle only from the reply on.
                 Err(e) if e.kind() == io::ErrorKind::TimedOut && is_called => continue,
                 Err(e) if e.kind() == io::ErrorKind::TimedOut => {
-                    let message = format!("no call for {idle_timeout:?}");
+                    let message = format!("it was idle for {idle_timeout:?}");
                     return Err(Closing::new(CloseReason::Idle, message));
                 }
                 Err(e) => {
@@ -159,7 +159,7 @@ impl Thrift {
         if header.name.len() > MAX_METHOD_NAME {
             // It would be repeated in the reply and in the log.
             let length = header.name.len();
-            let message = format!("a method name of {length} bytes");
+            let message = format!("the method name is too long ({length} bytes)");
             return Err(ProtocolError::new(ProtocolErrorKind::InvalidData, message).into());
         }
         let Methods { oneway, local, .. } = &self.methods;
@@ -169,8 +169,8 @@ impl Thrift {
         let refused = (!is_trusted && local.contains(&header.name)).then(|| header.clone());
         let mut arguments = Arguments::new(input, header);
         if let Some(header) = refused {
-            let allowed = "is accepted from this machine only, or under TLS";
-            let why = format!("refused {}(): it {allowed}", header.name);
+            let allowed = "is only accepted from the node's own machine or over TLS";
+            let why = format!("refused {}(): this method {allowed}", header.name);
             handle_process_result(&header, Err(why.into()), output)?;
         } else {
             self.processor.process(&mut arguments, output)?;
@@ -202,7 +202,7 @@ fn check_handled<'a>(
     let text = exception.map_or_else(|| message(&e), str::to_owned);
     Err(match input.transport.failure() {
         Some(io::ErrorKind::UnexpectedEof) => {
-            Closing::new(None, "its peer closed it in the middle of a message")
+            Closing::new(None, "the peer disconnected in the middle of a message")
         }
         Some(failure) => Closing::new(CloseReason::of_io(failure), text),
         None => Closing::new(CloseReason::of(&e), text),

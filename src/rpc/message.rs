@@ -190,7 +190,9 @@ impl MessageReader {
     fn fail_as_too_large(&mut self) -> io::Error {
         self.failure = Some(io::ErrorKind::FileTooLarge);
         let max = self.max_message;
-        let message = format!("a message of more than {max} bytes or {MAX_READS} reads");
+        let message = format!(
+            "the message is too large: the limit is {max} bytes and {MAX_READS} read operations"
+        );
         io::Error::new(io::ErrorKind::FileTooLarge, message)
     }
 
@@ -213,7 +215,7 @@ impl MessageReader {
         }
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "a message was started and not completed in time",
+            "timed out while waiting for the rest of a message",
         ))
     }
 }
@@ -321,7 +323,7 @@ fn parse_exception(message: &[u8]) -> Option<String> {
     let method = input.read_message_begin().ok()?.name;
     let error = thrift::Error::read_application_error_from_in_protocol(&mut input).ok()?;
     let (method, text) = (method.escape_default(), error.message.escape_default());
-    Some(format!("{method} ended in an exception: {text}"))
+    Some(format!("{method} failed with an exception: {text}"))
 }
 
 #[cfg(test)]
@@ -334,7 +336,7 @@ mod tests {
         message.extend(b"get");
         message.extend([0, 0, 0, 1, 11, 0, 1, 0, 0, 0, 2]);
         message.extend(b"no\0");
-        let expected = Some("get ended in an exception: no".to_owned());
+        let expected = Some("get failed with an exception: no".to_owned());
         assert_eq!(parse_exception(&message), expected);
         for length in 0..message.len() {
             assert_eq!(parse_exception(&message[..length]), None, "cut at {length}");

@@ -119,7 +119,10 @@ impl Server {
             let (server, protocol) = (state.clone(), protocol.clone());
             let accept = move || accept_connections(&listener, &server, &protocol);
             if !spawn("acceptor", accept) {
-                warn!("no thread could be started to accept connections: the server ends");
+                warn!(
+                    "the server is stopping because no thread could be started to accept \
+                 connections"
+                );
                 state.stopping.request();
             }
         }
@@ -180,7 +183,7 @@ fn start_connection(connection: Connection, protocol: Arc<impl Protocol>) {
         let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
         server.report_closing(peer, &closing);
         // Or idle connections would shut out the gossip of other nodes.
-        server.evict_idle("no threads are left");
+        server.evict_idle("the process cannot start any more threads");
         thread::sleep(ACCEPT_BACKOFF);
     }
 }
@@ -198,7 +201,7 @@ fn recover(error: &io::Error, state: &ServerState) {
     let line = format_args!("cannot accept connections now: {error}");
     state.log_limiter.warn(line);
     if matches!(error.raw_os_error(), Some(PROCESS_LIMIT | HOST_LIMIT)) {
-        state.evict_idle("no file descriptors are left");
+        state.evict_idle("the process has run out of file descriptors");
     }
     thread::sleep(ACCEPT_BACKOFF);
 }

@@ -54,7 +54,9 @@ impl Tunnels {
     ) -> io::Result<()> {
         let _counted = self.0.clone();
         if Arc::strong_count(&self.0) > MAX_TUNNELS + 1 {
-            return Err(io::Error::other(format!("{MAX_TUNNELS} tunnels are open")));
+            return Err(io::Error::other(format!(
+                "the limit of {MAX_TUNNELS} open tunnels was reached"
+            )));
         }
         other.write_all(read, write_timeout)?;
         let mut buffer = vec![0; BUFFER_SIZE];

@@ -57,7 +57,9 @@ impl Arguments<'_> {
     /// The end of the call is not known, or does not arrive.
     pub fn skip_rest(mut self) -> thrift::Result<()> {
         if self.is_lost {
-            return Err(invalid("the end of the call is not known".into()));
+            return Err(invalid(
+                "the call is malformed, and its end cannot be found".into(),
+            ));
         }
         while let Some(open) = self.open.pop() {
             for left in (1..=open.left).rev() {
@@ -82,9 +84,11 @@ impl Arguments<'_> {
             Some(open) if open.types[open.left % 2] == expected => open.left -= 1,
             Some(Open { types, left, .. }) => {
                 let found = types[*left % 2];
-                return Err(invalid(format!("{found} where {expected} was expected")));
+                return Err(invalid(format!(
+                    "a value has the type {found} where {expected} was expected"
+                )));
             }
-            None => return Err(invalid(format!("no {expected} where one was expected"))),
+            None => return Err(invalid(format!("a value of type {expected} is missing"))),
         }
         self.head(read)
     }
@@ -106,7 +110,7 @@ impl Arguments<'_> {
             return Ok(());
         }
         Err(invalid(format!(
-            "a list of {size} elements, where at most {MAX_LIST} are accepted"
+            "a list has {size} elements, but at most {MAX_LIST} are accepted"
         )))
     }
 }
@@ -155,7 +159,7 @@ impl TInputProtocol for Arguments<'_> {
     ends! { read_struct_end read_list_end read_set_end read_map_end }
 
     fn read_message_begin(&mut self) -> thrift::Result<TMessageIdentifier> {
-        let again = || invalid("the header was read before".into());
+        let again = || invalid("the message header has already been read".into());
         self.header.take().ok_or_else(again)
     }
 

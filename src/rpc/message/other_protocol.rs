@@ -18,11 +18,12 @@ pub const MAX_METHOD_NAME: usize = 128;
 const BINARY: &[u8] = &[0x80, 1];
 const COMPACT: &[u8] = &[0x82];
 
-const HTTP: &str = "HTTP, where Thrift was expected";
-const FRAMED: &str = "framed, where buffered was expected";
-const COMPACT_FRAMED: &str = "the compact protocol, framed, where binary and buffered was expected";
-const COMPACT_BUFFERED: &str = "the compact protocol, where the binary protocol was expected";
-const JSON: &str = "Thrift's JSON protocol, where the binary protocol was expected";
+const HTTP: &str = "expected Thrift, but got HTTP";
+const FRAMED: &str = "expected Thrift's buffered transport, but got the framed transport";
+const COMPACT_FRAMED: &str = "expected Thrift's binary protocol and buffered transport, but got the compact protocol and \
+ framed transport";
+const COMPACT_BUFFERED: &str = "expected Thrift's binary protocol, but got the compact protocol";
+const JSON: &str = "expected Thrift's binary protocol, but got the JSON protocol";
 
 /// Checks that the first bytes can start a message of Thrift's binary protocol.
 ///
@@ -50,7 +51,7 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
         _ if rest.starts_with(BINARY) => Some(FRAMED),
         _ if rest.starts_with(COMPACT) => Some(COMPACT_FRAMED),
         _ if number as usize <= MAX_METHOD_NAME => None,
-        _ => Some("not a message of Thrift's binary protocol"),
+        _ => Some("expected Thrift's binary protocol, but got unrecognized data"),
     }
 }
 
@@ -93,7 +94,7 @@ fn put_exception(
 ) -> thrift::Result<()> {
     let call = input.read_message_begin()?;
     if call.message_type == TMessageType::OneWay || call.name.len() > MAX_METHOD_NAME {
-        return Err("it has no answer".into());
+        return Err("this call cannot be answered".into());
     }
     let error = ApplicationError::new(ApplicationErrorKind::InvalidProtocol, text);
     handle_process_result(&call, Err(error.into()), output)
@@ -117,7 +118,7 @@ mod tests {
             (b"[1,\"ping\"", Some(JSON)),
             (
                 &[0x7f, 0xff, 0xff, 0xff],
-                Some("not a message of Thrift's binary protocol"),
+                Some("expected Thrift's binary protocol, but got unrecognized data"),
             ),
             (&[0x80, 1, 0, 1, 0x80, 1], None),
             (&[0, 0, 0, 4, b'p'], None),

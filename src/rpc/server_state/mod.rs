@@ -125,11 +125,15 @@ impl ServerState {
     pub fn insert(self: &Arc<Self>, tcp: TcpStream, peer: SocketAddr) -> Connection {
         let number = self.counters.opened.fetch_add(1, Relaxed) + 1;
         if let Some(max) = self.limits.max_from(peer.ip()) {
-            let why = format_args!("{max} from that address are open");
+            let why = format_args!("the limit of {max} connections per address was reached");
             self.make_room(max, Some(peer.ip()), why);
         }
         let max = self.limits.max_connections;
-        self.make_room(max, None, format_args!("{max} are open"));
+        self.make_room(
+            max,
+            None,
+            format_args!("the limit of {max} open connections was reached"),
+        );
         let tcp = Arc::new(tcp);
         Connection {
             last_use: self.open.lock().insert(number, peer.ip(), tcp.clone()),
@@ -153,11 +157,11 @@ impl ServerState {
             return;
         };
         let (count, peer) = (evicted.len(), first.peer_addr());
-        let peer = peer.map_or_else(|_| "a closed one".into(), |peer| peer.to_string());
+        let peer = peer.map_or_else(|_| "an unknown address".into(), |peer| peer.to_string());
         let reason = from.map_or(CloseReason::Evicted, |_| CloseReason::EvictedByAddress);
         self.counters.close(reason, count);
         self.log_limiter.warn(format_args!(
-            "closed {count} idle connections, first that of {peer}: {why}"
+            "closed {count} idle connections, including one from {peer}: {why}"
         ));
         for tcp in evicted {
             let _ = tcp.shutdown(Direction::Both);
@@ -169,7 +173,7 @@ impl ServerState {
         if let Some(reason) = closing.reason {
             self.counters.close(reason, 1);
         }
-        let line = format!("closed the connection of {peer}: {}", closing.message);
+        let line = format!("closed the connection from {peer}: {}", closing.message);
         if closing.reason == Some(CloseReason::Idle) {
             debug!("{line}");
         } else {
@@ -180,7 +184,7 @@ impl ServerState {
     /// Counts and logs a call that ended in an application exception. Its connection stays open.
     pub fn report_exception(&self, peer: SocketAddr, exception: &str) {
         self.counters.exceptions.fetch_add(1, Relaxed);
-        let line = format_args!("a call of {peer}: {exception}");
+        let line = format_args!("call from {peer}: {exception}");
         self.log_limiter.warn(line);
     }
 

@@ -10,8 +10,8 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use crate::error::TLS_MARK;
 
 /// The message of a side without TLS that receives TLS.
-pub(crate) const UNEXPECTED: &str = "TLS, where Thrift was expected: only one side of this \
-    connection was given --tls-cert, --tls-key and --tls-ca";
+pub(crate) const UNEXPECTED: &str = "TLS is enabled on only one side of this connection: give --tls-cert, --tls-key and \
+ --tls-ca to both sides or to neither";
 
 /// The error to report for one of a TLS connection.
 pub(crate) fn describe(error: io::Error) -> io::Error {
@@ -20,13 +20,13 @@ pub(crate) fn describe(error: io::Error) -> io::Error {
         return error;
     };
     let message = match failure {
-        Error::NoCertificatesPresented => "the peer showed no certificate".into(),
+        Error::NoCertificatesPresented => "the peer did not present a certificate".into(),
         Error::InvalidCertificate(e) => {
             format!("the peer's certificate {}", certificate_problem(e))
         }
         Error::AlertReceived(alert) => alert_message(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the peer does not speak TLS: it lacks --tls-cert, --tls-key and --tls-ca".into()
+            "the peer does not speak TLS: start it with --tls-cert, --tls-key and --tls-ca".into()
         }
         other => other.to_string(),
     };
@@ -40,14 +40,16 @@ pub(crate) fn certificate_problem(error: &CertificateError) -> String {
     match error {
         Expired | ExpiredContext { .. } => "has expired: renew it".into(),
         NotValidYet | NotValidYetContext { .. } => "is not valid yet: check the clocks".into(),
-        UnknownIssuer | BadSignature => "is of another CA than the one given by --tls-ca".into(),
-        InvalidPurpose | InvalidPurposeContext { .. } => "is not for this use: a node's must \
-            allow server and client authentication, a client's client authentication"
-            .into(),
+        UnknownIssuer | BadSignature => "was not issued by the CA given with --tls-ca".into(),
+        InvalidPurpose | InvalidPurposeContext { .. } => {
+            "has the wrong extended key usage: a node certificate must allow both server and \
+         client authentication, and a client certificate must allow client authentication"
+                .into()
+        }
         // rustls has no variant for it, and does not export the type of the cause.
         CertificateError::Other(cause) if cause.to_string() == "UnsupportedCertVersion" => {
-            "is of X.509 version 1, and version 3 is needed: issue it with an extension, as by \
-             `openssl x509 -req -extfile`"
+            "uses X.509 version 1, but version 3 is required: reissue it with an extension, \
+             for example with `openssl x509 -req -extfile`"
                 .into()
         }
         other => format!("was rejected: {other}"),
@@ -57,15 +59,19 @@ pub(crate) fn certificate_problem(error: &CertificateError) -> String {
 /// Why the peer rejected this side.
 fn alert_message(alert: AlertDescription) -> String {
     match alert {
-        AlertDescription::CertificateRequired => "the peer requires a certificate of its CA".into(),
+        AlertDescription::CertificateRequired => {
+            "the peer requires a certificate issued by its CA".into()
+        }
         AlertDescription::CertificateExpired => {
             "the peer reports that our certificate has expired: renew it".into()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "the peer reports that our certificate is of another CA than its own".into()
+            "the peer reports that our certificate was not issued by the CA that it trusts".into()
         }
         AlertDescription::UnsupportedCertificate => {
-            "the peer reports that our certificate is not for this use".into()
+            "the peer reports that our certificate is not valid for this purpose: check its \
+             extended key usage"
+                .into()
         }
         AlertDescription::ProtocolVersion => "the peer does not speak TLS 1.3".into(),
         other => format!("the peer rejected the connection: {other:?}"),

@@ -101,7 +101,13 @@ impl Identity {
             rustls::Error::InvalidCertificate(e) => {
                 unusable(certificate, format!("it {}", certificate_problem(&e)))
             }
-            e => unusable(key, format!("for {}: {e}", certificate.display())),
+            e => unusable(
+                key,
+                format!(
+                    "it does not work with the certificate in {}: {e}",
+                    certificate.display()
+                ),
+            ),
         };
         let server = server_config(&provider, clients, chain.clone(), private.clone_key());
         let client = client_config(&provider, nodes, chain, private);
@@ -122,8 +128,8 @@ impl Identity {
     pub(crate) fn check_usable_by_node(&self) -> Result<(), Error> {
         if self.is_client_only {
             return Err(Error::Usage(
-                "the certificate given by --tls-cert is a client's: a node's must also allow \
-                 server authentication"
+                "the certificate given with --tls-cert is a client certificate: a node \
+                 needs a certificate that also allows server authentication"
                     .into(),
             ));
         }
@@ -303,13 +309,13 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
     let chain: Vec<_> = read.map_err(|e| unusable(file, e))?;
     if chain.is_empty() {
-        return Err(unusable(file, "there is no certificate in PEM in it"));
+        return Err(unusable(file, "it contains no certificate in PEM format"));
     }
     Ok(chain)
 }
 
 fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    let none = "there is no private key in PEM in it (an encrypted one is not read)";
+    let none = "it contains no private key in PEM format (encrypted keys are not supported)";
     PrivateKeyDer::from_pem_file(file).map_err(|e| match e {
         rustls::pki_types::pem::Error::NoItemsFound => unusable(file, none),
         other => unusable(file, other),
