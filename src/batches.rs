@@ -1,15 +1,15 @@
-//! How items are divided into messages of a limited size. An item that is larger has a message of its own.
+//! Divides items into messages of a limited size. An item that exceeds the limit gets its own message.
 
 /// The items of one message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch<T> {
-    /// What they have in common, such as their receiver.
+    /// What the items have in common, such as their receiver.
     pub target: T,
-    /// Their indexes, in the order in which they came.
+    /// The indexes of the items, in their original order.
     pub indexes: Vec<usize>,
 }
 
-/// How many of the first items with these sizes go into one message.
+/// Returns how many items from the start of `sizes` fit into one message. The first item always fits.
 pub fn fitting(sizes: impl IntoIterator<Item = usize>, max_size: usize) -> usize {
     let mut total = 0;
     let fits = |(nth, size): &(usize, usize)| {
@@ -19,7 +19,8 @@ pub fn fitting(sizes: impl IntoIterator<Item = usize>, max_size: usize) -> usize
     sizes.into_iter().enumerate().take_while(fits).count()
 }
 
-/// Divides items, each a target, an index and a size, into messages. Those of a target keep their order.
+/// Divides items into messages. Each item is given as (target, index, size). Items with the same target
+/// keep their order.
 pub fn batches<T: PartialEq + Copy>(
     items: impl IntoIterator<Item = (T, usize, usize)>,
     max_size: usize,
@@ -38,7 +39,8 @@ pub fn batches<T: PartialEq + Copy>(
             batches.push(Batch { target, indexes });
         }
     }
-    // A caller that sends a few at a time must not send all of them to one target.
+    // Interleave the targets, so that a caller that sends a few batches at a time does not send all of
+    // them to the same target.
     batches.sort_unstable_by_key(|batch| batch.indexes[0]);
     batches
 }

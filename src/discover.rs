@@ -8,19 +8,20 @@ use crate::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
 
-/// How many ports are probed, from [`FIRST_PORT`] on.
+/// The number of ports that are probed, starting at [`FIRST_PORT`].
 pub const PORTS: u16 = 10;
 
 /// The timeouts of one probe.
 const PROBE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
 
-/// Finds the first peer on this host with this service type.
+/// Finds the first peer on this host that has exactly this service type.
 ///
-/// `own` is the caller's own location, which is not probed. Blocks for half a second for each
-/// port that accepts the connection and does not reply.
+/// `own` is the caller's own location, which is not probed. Blocks for half a second on each port that
+/// accepts the connection but does not reply.
 ///
 /// # Errors
-/// [`Error::NoPeer`] if there is none; [`Error::Tls`] if only that keeps the caller from calling one.
+/// [`Error::NoPeer`] if no peer is found, or [`Error::Tls`] if no peer is found and a probe failed
+/// because of TLS.
 pub fn find_peer(
     dialer: &Dialer,
     service_type: &str,
@@ -33,10 +34,11 @@ pub fn find_peer(
 
 /// Finds the first peer on this host whose service has this type or extends it.
 ///
-/// Blocks as [`find_peer`] does.
+/// Blocks in the same way as [`find_peer`].
 ///
 /// # Errors
-/// [`Error::NoPeer`] if there is none; [`Error::Tls`] if only that keeps the caller from calling one.
+/// [`Error::NoPeer`] if no peer is found, or [`Error::Tls`] if no peer is found and a probe failed
+/// because of TLS.
 pub fn find_peer_of_kind(dialer: &Dialer, service_type: &str) -> Result<Location, Error> {
     find(dialer, service_type, None, |peer| {
         Ok(peer.service_types()?.contains(&service_type.to_owned()))
@@ -67,11 +69,12 @@ fn find(
     Err(failure)
 }
 
-/// Checks that the service of `peer` has this type or extends it, and returns the nodes on its
+/// Checks that the service of `peer` has this type or extends it, and returns the nodes on the peer's
 /// ring.
 ///
 /// # Errors
-/// [`Error::WrongNetwork`] if it does not; the errors of [`Dialer::call_with_timeouts`].
+/// [`Error::WrongNetwork`] if the peer runs a different service, or any error from
+/// [`Dialer::call_with_timeouts`].
 pub fn check_peer(
     dialer: &Dialer,
     peer: &Location,

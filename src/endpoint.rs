@@ -1,12 +1,16 @@
-//! `Endpoint`: a bound port, the location that is advertised for it, and the request to stop.
+//! [`Endpoint`] holds a bound port, the location that is advertised for it, and the shutdown flag.
 //!
-//! A port is taken by listening on it, so two nodes that start at the same instant never take
-//! the same one.
+//! A node claims a port by listening on it, so two nodes that start at the same instant never get the
+//! same port.
 //!
-//! The advertised address must be one at which other hosts reach the node. It is the first
-//! non-loopback of: the local address on the route to the peer; the address of the host name.
-//! Otherwise it is 127.0.0.1. The service listens at that address, and on loopback for programs
-//! of this host.
+//! Other hosts must be able to reach the node at its advertised address. Unless an address is
+//! configured, the node advertises the first of these that is not a loopback address:
+//!
+//! 1. The local address on the route to the peer.
+//! 2. The address that the host name resolves to.
+//!
+//! If neither qualifies, the node advertises 127.0.0.1. The service listens on the advertised address,
+//! and also on loopback for clients on the same host.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -24,41 +28,45 @@ use crate::rpc::tls::identity::Identity;
 use crate::shutdown::Shutdown;
 use crate::sys::Mutex;
 
-/// The first port of the original's networks.
+/// The first port that nodes use by default, as in the original Python program.
 pub const FIRST_PORT: u16 = 9900;
 
-/// Where a service listens, and on which conditions.
+/// Options that say where a service listens and which peers it accepts.
 #[derive(Debug, Clone)]
 pub struct BindOptions {
     /// The ports to try, in this order.
     pub ports: RangeInclusive<u16>,
-    /// The address to advertise. None to determine it.
+    /// The address to advertise to other nodes. With `None`, the address is detected automatically.
     pub advertise: Option<IpAddr>,
-    /// The address to listen at, instead of the advertised one and loopback.
+    /// The address to listen on. With `None`, the service listens on the advertised address and on
+    /// loopback.
     pub bind: Option<IpAddr>,
-    /// A peer to which the advertised address must have a route.
+    /// A peer that helps to detect the advertised address: the local address on the route to this peer
+    /// is preferred.
     pub peer: Option<Location>,
-    /// The id of the network: a node joins no network of another one, and founds one of this. None
-    /// to join any, and to found one with a random id.
+    /// The cluster id. The node only joins a cluster with this id, and gives the id to a cluster that
+    /// it starts. With `None`, the node joins any cluster, and a new cluster gets a random id.
     pub network: Option<String>,
-    /// The identity of the service. Peers must then show a certificate of the same CA. None for
-    /// no TLS.
+    /// The TLS identity of the service. If it is set, peers must present a certificate from the same
+    /// CA. With `None`, TLS is disabled.
     pub identity: Option<Identity>,
-    /// What the server accepts.
+    /// The server's limits on connections, message sizes and waiting times.
     pub limits: ServerLimits,
-    /// Where to show a node of a network by HTTP ([`http`](crate::http)), if anywhere.
+    /// The address of the node's HTTP server (see [`http`](crate::http)). With `None`, HTTP is
+    /// disabled.
     pub http: Option<SocketAddr>,
-    /// What its operator says about a node: all members know it. Never changes.
+    /// The labels that the operator gives the node. All members learn them, and they do not change
+    /// while the node runs.
     pub tags: Tags,
 }
 
 impl BindOptions {
-    /// Binds the first free one of `count` ports from [`FIRST_PORT`] on.
+    /// Returns options that bind the first free port among `count` ports, starting at [`FIRST_PORT`].
     pub fn default_ports(count: u16) -> BindOptions {
         BindOptions::at(FIRST_PORT..=FIRST_PORT + count.saturating_sub(1))
     }
 
-    /// Binds the first free one of `ports`. For port 0 the system chooses one.
+    /// Returns options that bind the first free port in `ports`. Port 0 lets the system choose a port.
     pub fn at(ports: RangeInclusive<u16>) -> BindOptions {
         BindOptions {
             ports,
@@ -80,21 +88,19 @@ pub struct Endpoint {
     dialer: Dialer,
     shutdown: Shutdown,
     server_handle: ServerHandle,
-    /// The server. None once it runs.
+    /// The Thrift server. `None` once it has been started.
     server: Mutex<Option<Server>>,
-    /// The HTTP server, if there is to be one. None once it runs.
+    /// The HTTP server. `None` if HTTP is disabled or the server has been started.
     http_server: Mutex<Option<Server>>,
 }
 
 impl Endpoint {
-    /// Binds a port.
-    ///
-    /// Resolves host names, which may block.
+    /// Binds a port. May block while host names are resolved.
     ///
     /// # Errors
-    /// [`Error::Bind`] if the only port is in use, or the address is not one of this host;
-    /// [`Error::Usage`] if all ports are in use, the identity is for clients only, or the address
-    /// to advertise is none at which a node can be reached.
+    /// - [`Error::Bind`] if the only port is in use, or the address does not belong to this host.
+    /// - [`Error::Usage`] if all ports of a range are in use, the identity has a client-only
+    ///   certificate, or the address to advertise is not the address of a single host.
     pub fn bind(options: &BindOptions) -> Result<Endpoint, Error> {
         let identity = &options.identity;
         identity
@@ -125,42 +131,42 @@ impl Endpoint {
         })
     }
 
-    /// The advertised location.
+    /// Returns the advertised location.
     pub fn location(&self) -> &Location {
         &self.location
     }
 
-    /// Makes calls to peers with the identity of the service.
+    /// Returns a dialer that calls peers with the service's TLS identity.
     pub fn dialer(&self) -> &Dialer {
         &self.dialer
     }
 
-    /// The request to stop the service.
+    /// Returns the flag that requests the shutdown of the service.
     pub fn shutdown(&self) -> &Shutdown {
         &self.shutdown
     }
 
-    /// The server, whose counters can be read.
+    /// Returns a handle to the server, which gives access to its counters.
     pub fn server(&self) -> &ServerHandle {
         &self.server_handle
     }
 
-    /// Takes the HTTP server, to run it, if there is one.
+    /// Takes the HTTP server, if there is one, so that the caller can run it.
     pub(crate) fn take_http_server(&self) -> Option<Server> {
         self.http_server.lock().take()
     }
 
-    /// Takes the server, to run it.
+    /// Takes the Thrift server so that the caller can run it.
     ///
     /// # Errors
-    /// [`Error::Bind`] if it was taken before.
+    /// [`Error::Bind`] if the server has already been taken.
     pub(crate) fn take_server(&self) -> Result<Server, Error> {
         let server = self.server.lock().take();
         server.ok_or_else(|| Error::Bind(self.location.clone(), io::ErrorKind::AddrInUse.into()))
     }
 }
 
-/// Rejects an address that stands for several hosts, or for all addresses of one.
+/// Rejects multicast, broadcast and unspecified addresses, which peers cannot connect to.
 fn check_advertised(address: IpAddr) -> Result<IpAddr, Error> {
     let is_broadcast = address == IpAddr::V4(Ipv4Addr::BROADCAST);
     if address.is_unspecified() || address.is_multicast() || is_broadcast {
@@ -221,16 +227,16 @@ fn listen_addresses(options: &BindOptions, advertised: IpAddr) -> Vec<IpAddr> {
     }
 }
 
-/// The address of this host at which others probably reach it.
+/// Returns the address at which other hosts most likely reach this host.
 fn advertised_address(peer: Option<&Location>) -> IpAddr {
     peer.and_then(address_towards)
         .or_else(host_name_address)
         .unwrap_or_else(|| Ipv4Addr::LOCALHOST.into())
 }
 
-/// The local address on the route to `peer`, if it is not an IPv4 loopback address: a node that
-/// joins at `::1` is reached there too. Sends nothing: connecting a UDP socket only looks up the
-/// route.
+/// Returns the local address on the route to `peer`, unless it is an IPv4 loopback address. The IPv6
+/// loopback address is allowed, because a node that joins through `::1` must be reachable there too. No
+/// packet is sent: connecting a UDP socket only looks up the route.
 fn address_towards(peer: &Location) -> Option<IpAddr> {
     let peer = *peer.resolve().ok()?.first()?;
     let any = if peer.is_ipv4() {
@@ -248,13 +254,13 @@ fn is_ipv4_loopback(address: IpAddr) -> bool {
     address.is_ipv4() && address.is_loopback()
 }
 
-/// Is this an address of this host?
+/// Returns true if the address belongs to this host.
 pub(crate) fn is_own_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// An IPv4 address of this host to which the host name resolves, except loopback: many systems
-/// resolve their own name to 127.0.1.1.
+/// Returns a local IPv4 address that the host name resolves to. Loopback addresses are skipped, because
+/// many systems resolve their own name to 127.0.1.1.
 fn host_name_address() -> Option<IpAddr> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     let sockets = (name.trim(), 0).to_socket_addrs().ok()?;

@@ -1,8 +1,8 @@
-//! Handler traits: what your own service implements, and [`serve()`], which runs it.
+//! The handler traits that your own service implements, and [`serve()`], which runs the service.
 //!
-//! In the original a service extends a handler class and overrides methods. Here the handlers
-//! are traits with default methods, and blanket implementations provide the generated traits. A
-//! service whose interface extends `locator.Locator` is:
+//! In the original Python program, a service extends a handler class and overrides its methods. Here
+//! the handlers are traits with default methods, and blanket implementations provide the traits that
+//! Thrift generates. A service whose interface extends `locator.Locator` looks like this:
 //!
 //! ```no_run
 //! use thrifty_p2p::endpoint::{BindOptions, Endpoint};
@@ -31,22 +31,23 @@
 //!
 //! # Threads
 //!
-//! The server calls the methods of the interface, each call on the thread of its connection.
-//! Several threads call them at the same time. They may block, and may call other nodes. No
-//! lock of the library is held meanwhile.
+//! The server runs each call on the thread of the connection that it arrived on, so several threads may
+//! call your methods at the same time. The methods may block and may call other nodes. The library
+//! holds none of its locks while they run.
 //!
-//! [`joined`](LocatorHandler::joined), [`ring_changed`](LocatorHandler::ring_changed) and
-//! [`cleanup`](LocatorHandler::cleanup) are called by the library itself. Their docs name the
-//! thread and whether they may block.
+//! The library itself calls [`joined`](LocatorHandler::joined),
+//! [`ring_changed`](LocatorHandler::ring_changed) and [`cleanup`](LocatorHandler::cleanup). The
+//! documentation of each method says which thread calls it and whether it may block.
 //!
 //! # Errors
 //!
-//! An exception that your interface declares is an ordinary reply. Any other error of a method
-//! becomes an application exception, after which the server closes the connection.
+//! An exception that your interface declares is sent as an ordinary reply. Any other error that a
+//! method returns is sent as a Thrift application exception, which the server also logs.
 //!
 //! # Calls to other nodes
 //!
-//! Make them by [`Node::dialer`]: it uses the node's identity when the network uses TLS.
+//! Use [`Node::dialer`] to call other nodes. It presents the node's certificate if the cluster uses
+//! TLS.
 
 mod generated;
 mod serve;
@@ -65,58 +66,61 @@ use crate::rpc::dispatch::FastPath;
 
 pub use serve::{serve, serve_base};
 
-/// A service type and those that it extends, as [`BaseHandler::service_types`] returns them.
+/// Converts a list of service types into the form that [`BaseHandler::service_types`] returns.
 pub fn service_chain(types: &[&str]) -> Vec<String> {
     types.iter().map(ToString::to_string).collect()
 }
 
 /// A service that extends `locator.Base`.
 pub trait BaseHandler: Send + Sync {
-    /// The port of the service, and the request to stop it. Called from any thread; must not
-    /// block.
+    /// Returns the endpoint, which holds the service's port and its shutdown flag. Any thread may call
+    /// this method, and it must not block.
     fn endpoint(&self) -> &Endpoint;
 
-    /// The service's type and those that it extends, base first. Called by the server, for
-    /// probing peers, and by [`serve()`]; must not block.
+    /// Returns the type of the service and the types that it extends, with the base type first. The
+    /// server calls this method when a peer probes the service, and [`serve()`] calls it too. It must
+    /// not block.
     fn service_types(&self) -> Vec<String> {
         service_chain(&["locator.Base"])
     }
 
-    /// The service's own type: the last of its [`service_types`](BaseHandler::service_types).
+    /// Returns the service's own type, which is the last of its
+    /// [`service_types`](BaseHandler::service_types).
     fn service_type(&self) -> String {
         self.service_types().pop().unwrap_or_default()
     }
 
-    /// The oneway methods of your own interface. They are never answered, not even if a client
-    /// sends them as ordinary calls. Called once, before the server runs.
+    /// Returns the names of the oneway methods of your own interface. The server never replies to these
+    /// methods, even if a client sends them as ordinary calls. Called once, before the server starts.
     fn oneway_methods(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// The methods of your own interface that only callers on this machine may call and, under
-    /// TLS, callers with a certificate. `die` and `debug` always are. Called once, before the
-    /// server runs.
+    /// Returns the names of the methods of your own interface that are restricted to trusted callers. A
+    /// caller is trusted if it runs on this machine or, with TLS, has a valid certificate. `die` and
+    /// `debug` are always restricted. Called once, before the server starts.
     fn local_methods(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Replies to some calls of your own interface without the generated code, for a method
-    /// whose speed matters. It must not be oneway or local. Called once, before the server runs.
+    /// Returns an optional handler that answers performance-critical calls of your own interface
+    /// without the generated code. It must not handle oneway or local methods. Called once, before the
+    /// server starts.
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
         None
     }
 
-    /// Replies that the service runs. Called by the server; must not block, because other nodes
-    /// suspect a node that does not reply in time.
+    /// Confirms that the service is running. The server calls this method. It must not block, because
+    /// other nodes suspect a node that does not reply in time.
     fn ping(&self) {}
 
-    /// Logs the state of the service. Called by the server; may block.
+    /// Logs the state of the service. The server calls this method, and it may block.
     fn debug(&self) {
         info!("{} at {}", self.service_type(), self.endpoint().location());
     }
 
-    /// Stops the service gracefully, as ctrl-C does. Called by the server. Requests the stop and
-    /// returns.
+    /// Requests a graceful shutdown, as Ctrl-C does, and returns without waiting for it. The server
+    /// calls this method.
     fn die(&self) {
         self.endpoint().shutdown().request();
     }
@@ -124,88 +128,97 @@ pub trait BaseHandler: Send + Sync {
 
 /// A service that extends `locator.Locator`.
 pub trait LocatorHandler: BaseHandler {
-    /// The node of the service. Called from any thread; must not block.
+    /// Returns the node of the service. Any thread may call this method, and it must not block.
     fn node(&self) -> &Node;
 
-    /// A node asks to become a member. Called by the server; returns before the node is one.
+    /// Handles a node's request to become a member. The server calls this method, which returns before
+    /// the node has become a member.
     fn join(&self, location: Location) {
         self.node().add(location);
     }
 
-    /// A legacy node reports a new member. The `authorities` know it already. Called by the
-    /// server; returns before the node is a member here.
+    /// Handles a legacy node's report of a new member. The `authorities` are the nodes that already
+    /// know about the member. The server calls this method, which returns before the member has been
+    /// added.
     fn add(&self, location: Location, _authorities: Vec<Location>) {
         self.node().add(location);
     }
 
-    /// A legacy node reports that a member is gone. The `authorities` know it already. Called by
-    /// the server; returns before the member has been probed.
+    /// Handles a legacy node's report that a member is gone. The `authorities` are the nodes that
+    /// already know this. The server calls this method, which returns before the member has been
+    /// probed.
     fn remove(&self, location: Location, _authorities: Vec<Location>) {
         self.node().remove(location);
     }
 
-    /// An operator says that a member which is out of reach never returns. False if there is no such
-    /// member. Called by the server; may block briefly.
+    /// Handles an operator's declaration that a member which is down, but may still be running, will
+    /// never return. Returns false if there is no such member. The server calls this method, and it may
+    /// block briefly.
     fn declare_member_gone(&self, location: &Location) -> bool {
         self.node().declare_gone(location)
     }
 
-    /// All nodes on the ring, sorted. Called by the server; must not block, because legacy nodes
-    /// and clients wait for it.
+    /// Returns all nodes on the ring, sorted. The server calls this method. It must not block, because
+    /// legacy nodes and clients wait for the reply.
     fn get_all(&self) -> Vec<Location> {
         self.node().ring().nodes().cloned().collect()
     }
 
-    /// The owner of `key`. None if the ring is empty. Called by the server; must not block.
+    /// Returns the owner of `key`, or `None` if the ring is empty. The server calls this method, and it
+    /// must not block.
     fn get_node(&self, key: &[u8]) -> Option<Location> {
         self.node().ring().owner(key).cloned()
     }
 
-    /// The node is about to join the network of `peer`: an error ends [`serve()`] instead.
+    /// Decides whether the node may join the cluster of `peer`. If this method returns an error, the
+    /// node does not join and [`serve()`] returns that error.
     ///
-    /// Called once at most, on the thread of [`serve()`]. It may block briefly.
+    /// Called at most once, on the thread of [`serve()`]. It may block briefly.
     ///
     /// # Errors
-    /// The handler does not fit this network.
+    /// The handler is not compatible with the peer's cluster.
     fn may_join(&self, _peer: &Location) -> Result<(), Error> {
         Ok(())
     }
 
-    /// What the service shows by HTTP ([`BindOptions::http`](crate::endpoint::BindOptions::http)).
-    /// Called once, before the node joins.
+    /// Returns the source of the data that the service shows over HTTP (see
+    /// [`BindOptions::http`](crate::endpoint::BindOptions::http)). Called once, before the node joins.
     fn source(&self) -> Arc<dyn Source> {
         Arc::new(self.node().clone())
     }
 
-    /// The node has joined its network, or has started a new one (`bootstrapped`).
+    /// Called when the node has joined a cluster. `bootstrapped` is true if the node started a new
+    /// cluster.
     ///
-    /// Called once, on the thread of [`serve()`]. It may block briefly: the service is not stopped
-    /// before it returns. Calls are served already, and `ring_changed` may have been called.
+    /// Called once, on the thread of [`serve()`]. It should block only briefly, because the service
+    /// cannot shut down until it returns. The server is already handling calls at this point, and
+    /// `ring_changed` may have been called.
     fn joined(&self, _bootstrapped: bool) {}
 
-    /// The ring has changed. `changes` are all changes since the last call, in order.
+    /// Called when the ring has changed. `changes` lists all changes since the previous call, in order.
     ///
-    /// Called on a thread of the node, one call at a time, without a lock. It may block, and may
-    /// call other nodes. Changes that happen meanwhile are in the next call.
+    /// A background thread of the node calls this method, one call at a time and without holding a
+    /// lock. It may block and may call other nodes. Changes that happen in the meantime are passed to
+    /// the next call.
     fn ring_changed(&self, _changes: &[Event]) {}
 
-    /// The service is about to stop: hand over what must not be lost.
+    /// Called when the service is about to stop. Use it to hand over data that must not be lost.
     ///
-    /// Called once, on the thread of [`serve()`], while calls are still served. It may block. By
-    /// default it leaves the network. If you override it, call [`Node::leave`] at the moment when
-    /// the node is to be off the ring.
+    /// Called once, on the thread of [`serve()`], while the server is still handling calls. It may
+    /// block. The default implementation leaves the cluster. If you override it, call [`Node::leave`]
+    /// at the point where the node should be removed from the ring.
     fn cleanup(&self) {
         self.node().leave();
     }
 
-    /// The service has stopped: no call is in progress, and none comes.
+    /// Called when the service has stopped. No call is in progress, and no more calls will arrive.
     ///
-    /// Called once, on the thread of [`serve()`]. End threads of your own here, on which calls may
-    /// have depended until now.
+    /// Called once, on the thread of [`serve()`]. This is the place to stop any background threads that
+    /// your calls depend on.
     fn stopped(&self) {}
 }
 
-/// A node that is a locator and nothing else: the program `location`.
+/// A handler that implements only `locator.Locator`. The `location` command runs it.
 #[derive(Clone)]
 pub struct PlainLocator {
     /// The node.

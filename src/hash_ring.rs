@@ -1,23 +1,24 @@
-//! The hash ring: decides which node owns a key.
+//! The consistent-hash ring, which decides which node owns a key.
 //!
-//! Every node has many points on a ring of numbers. A key has one point, and its owner is the
-//! node of the first point past it. When a node joins or leaves, only the keys next to its
-//! points change their owner.
+//! Every node has many points on a ring of numbers, and every key has one point. A key belongs to the
+//! node that has the first point after the key's point. When a node joins or leaves, only the keys next
+//! to that node's points change their owner.
 //!
-//! * **Points of a node.** A node has `30 * nodes * weight / total weight` labels, rounded
-//!   down: `name-0`, `name-1`, … The first four bytes of a label's md5, read as a number `h`,
-//!   give four points: `h`, `h << 4`, `h << 8` and `h << 12`. The shifts are a slip of the
-//!   original: keys have 32 bits, but these points have up to 44, so most of them are *far*,
-//!   which means past all keys. Keys past the last *near* point belong to the node of the first
-//!   far one; the other far points only order the nodes of a preference list. The slip is kept,
-//!   because all nodes of a network must agree on every owner.
-//! * **Point of a key.** It is the first four bytes of the key's md5. A key of exactly 32
-//!   hexadecimal digits counts as an md5 already.
-//! * **Ties.** A point that several nodes have belongs to the smallest of them. (In the
-//!   original the order of a Python set decides, so two nodes may disagree.)
-//! * **Changes.** A ring is immutable: a change makes a new ring, so readers share a ring
-//!   without a lock. The new ring copies the points of the nodes that stay, and hashes only
-//!   labels that are new.
+//! * **Points of a node.** A node has `30 * nodes * weight / total weight` labels, rounded down, which
+//!   are named `name-0`, `name-1` and so on. The first four bytes of a label's MD5 hash form a number
+//!   `h`, which gives four points: `h`, `h << 4`, `h << 8` and `h << 12`.
+//! * **Near and far points.** The shifts are a mistake in the original Python program. The point of a
+//!   key has 32 bits, but the point of a node has up to 44, so most node points lie beyond all keys.
+//!   These are called *far* points, and the others *near* points. Keys after the last near point belong
+//!   to the node with the first far point. The other far points only affect the order of preference
+//!   lists. The mistake is kept because all nodes of a cluster, including legacy nodes, must agree on
+//!   the owner of every key.
+//! * **Point of a key.** The point of a key is the first four bytes of its MD5 hash. A key that
+//!   consists of exactly 32 hexadecimal digits is treated as an MD5 hash and is not hashed again.
+//! * **Ties.** If several nodes have the same point, it belongs to the node that sorts first. (In the
+//!   original program the order of a Python set decides, so two nodes may disagree.)
+//! * **Changes.** A ring is immutable, so readers can share it without a lock. A change creates a new
+//!   ring, which copies the points of the remaining nodes and hashes only the new labels.
 //!
 //! Consistent hashing is by Karger et al., "Consistent hashing and random trees", 1997. The
 //! points are those of thrifty-p2p by Adam T. Lindsay, whose ring is based on `hash_ring` by
@@ -30,7 +31,7 @@ use std::{iter, slice};
 
 use md5::{Digest, Md5};
 
-/// The labels of a node of average weight.
+/// The number of labels that a node of average weight has.
 const LABELS: u64 = 30;
 
 /// The number of points that keys can have.
@@ -39,7 +40,8 @@ const KEY_SPACE: u64 = 1 << 32;
 /// The most nodes that a ring can hold.
 pub const MAX_NODES: usize = 1 << 20;
 
-/// The new index of a node that leaves. All bits of its [`entry`] are set, as of no other.
+/// Stands for the new index of a node that is removed. It sets all bits of the node's [`entry`], which
+/// no other entry does.
 const GONE: u64 = u64::MAX;
 
 /// An immutable consistent-hash ring of nodes of type `N`.
@@ -50,8 +52,9 @@ const GONE: u64 = u64::MAX;
 pub struct HashRing<N> {
     /// Sorted by node, each node once.
     nodes: Vec<Node<N>>,
-    /// All points of all nodes, each packed with its node by [`entry`], sorted. Of several
-    /// entries with the same point the first counts; the next takes over when its node leaves.
+    /// All points of all nodes, sorted. [`entry`] packs each point together with its node. If several
+    /// entries have the same point, only the first counts, and the next takes over when that node
+    /// leaves.
     entries: Vec<u64>,
 }
 
@@ -63,36 +66,37 @@ struct Node<N> {
 }
 
 impl<N: Clone + Ord + Display> HashRing<N> {
-    /// A ring without nodes.
+    /// Creates an empty ring.
     pub fn new() -> HashRing<N> {
         let (nodes, entries) = (Vec::new(), Vec::new());
         HashRing { nodes, entries }
     }
 
-    /// A ring of weighted nodes: a node of weight 2 has twice the points of a node of weight 1.
+    /// Creates a ring of weighted nodes. A node of weight 2 has twice as many points as a node of
+    /// weight 1.
     ///
     /// If a node is given twice, its last weight counts. A node of weight 0 has no points.
     ///
     /// # Panics
-    /// With more than [`MAX_NODES`] nodes.
+    /// Panics if there are more than [`MAX_NODES`] nodes.
     pub fn weighted(nodes: impl IntoIterator<Item = (N, u32)>) -> HashRing<N> {
         HashRing::new().updated(nodes, &[])
     }
 
-    /// This ring with one more node, of weight 1.
+    /// Returns a copy of this ring with `node` added at weight 1.
     pub fn with(&self, node: N) -> HashRing<N> {
         self.updated([(node, 1)], &[])
     }
 
-    /// This ring without one node.
+    /// Returns a copy of this ring without `node`.
     pub fn without(&self, node: &N) -> HashRing<N> {
         self.updated([], slice::from_ref(node))
     }
 
-    /// This ring without the nodes `removed` and with the weighted nodes `added`.
+    /// Returns a copy of this ring without the `removed` nodes and with the weighted `added` nodes.
     ///
     /// # Panics
-    /// With more than [`MAX_NODES`] nodes.
+    /// Panics if the new ring would have more than [`MAX_NODES`] nodes.
     pub fn updated(&self, added: impl IntoIterator<Item = (N, u32)>, removed: &[N]) -> HashRing<N> {
         // Each node's weight, and its index on this ring if it has one.
         let old = self.nodes.iter().enumerate();
@@ -121,8 +125,8 @@ impl<N: Clone + Ord + Display> HashRing<N> {
         HashRing { nodes, entries }
     }
 
-    /// This ring's entries with the new indexes of their nodes, and `new` entries, sorted.
-    /// Entries of nodes that are [`GONE`] are dropped.
+    /// Renumbers this ring's entries with `new_indexes`, merges the `new` entries into them, and
+    /// returns the sorted result. Entries of nodes whose new index is [`GONE`] are dropped.
     fn merged_entries(&self, new_indexes: &[u64], mut new: Vec<u64>) -> Vec<u64> {
         let renumbered = |old: &u64| entry(point_of(*old), new_indexes[node_of(*old)]);
         let mut merged = Vec::with_capacity(self.entries.len() + new.len());
@@ -136,7 +140,7 @@ impl<N: Clone + Ord + Display> HashRing<N> {
             return new;
         }
         merged.extend(&new);
-        // From the last new entry to the first, so that each old entry moves once.
+        // Insert the new entries from last to first, so that each old entry moves only once.
         while let Some(entry) = new.pop() {
             let place = merged[..end].partition_point(|old| *old < entry);
             merged.copy_within(place..end, place + new.len() + 1);
@@ -146,51 +150,51 @@ impl<N: Clone + Ord + Display> HashRing<N> {
         merged
     }
 
-    /// The nodes, sorted.
+    /// Returns the nodes in sorted order.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &N> {
         self.nodes.iter().map(|node| &node.id)
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes.
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether the ring has no nodes.
+    /// Returns true if the ring has no nodes.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Whether this node is on the ring.
+    /// Returns true if the node is on the ring.
     pub fn contains(&self, id: &N) -> bool {
         self.nodes.binary_search_by(|node| node.id.cmp(id)).is_ok()
     }
 
-    /// The node that owns `key`; none on an empty ring.
+    /// Returns the node that owns `key`, or `None` if the ring is empty.
     pub fn owner(&self, key: &[u8]) -> Option<&N> {
         self.owner_at(point(key))
     }
 
-    /// The node that owns the keys at `point`; none on an empty ring.
+    /// Returns the node that owns the keys at `point`, or `None` if the ring is empty.
     pub fn owner_at(&self, point: u32) -> Option<&N> {
-        // A ring has at least 30 labels. Their heads are never all below 2^20, so there are far
-        // points, and a look-up finds a point without going around.
+        // The lookup never has to wrap around, because a ring always has far points. It has at least 30
+        // labels, and in practice their hashes are never all below 2^20.
         let next = self.entries.get(self.arc_at(point))?;
         Some(&self.nodes[node_of(*next)].id)
     }
 
-    /// All nodes, each once, in the order in which they are met from `key` on around the ring.
-    /// The first one is its owner.
+    /// Returns the preference list of `key`. It has every node once, in the order in which the nodes
+    /// are met when walking around the ring from the key. The first node is the key's owner.
     pub fn preference_list(&self, key: &[u8]) -> PreferenceList<'_, N> {
         self.preference_list_at(point(key))
     }
 
-    /// The preference list of the keys at `point`.
+    /// Returns the preference list of the keys at `point`.
     pub fn preference_list_at(&self, point: u32) -> PreferenceList<'_, N> {
         self.preference_list_on(self.arc_at(point))
     }
 
-    /// The preference list of all keys on `arc`.
+    /// Returns the preference list that all keys on `arc` share.
     ///
     /// # Panics
     /// May panic if `arc` is not below [`arcs`](HashRing::arcs).
@@ -204,27 +208,29 @@ impl<N: Clone + Ord + Display> HashRing<N> {
         }
     }
 
-    /// The arc that the keys at `point` lie on, by its number: how many points are not past it.
+    /// Returns the index of the arc that contains `point`. An arc is the stretch of the ring between
+    /// two neighbouring node points, and its index is the number of node points at or before `point`.
     /// All keys on one arc have the same preference list.
     pub fn arc_at(&self, point: u32) -> usize {
         let is_passed = |entry: &u64| point_of(*entry) <= u64::from(point);
         self.entries.partition_point(is_passed)
     }
 
-    /// The number of arcs: one up to each near point, and one past all near points. An arc
-    /// between two equal points has no keys.
+    /// Returns the number of arcs. One arc ends at each near point, and one more follows the last near
+    /// point. An arc between two equal points contains no keys.
     pub fn arcs(&self) -> usize {
         self.arc_at(u32::MAX) + 1
     }
 
-    /// The points at which an arc starts, in order, of those in this range except its first.
+    /// Returns, in order, the points within the range at which an arc starts. The first point of the
+    /// range is never included.
     pub fn arc_starts(&self, points: RangeInclusive<u32>) -> impl Iterator<Item = u32> {
         let arcs = self.arc_at(*points.start())..self.arc_at(*points.end());
         let starts = self.entries.get(arcs).unwrap_or_default().iter();
         starts.map(|entry| point_of(*entry) as u32)
     }
 
-    /// The share of all keys that have another owner on the ring `other`, from 0 to 1.
+    /// Returns the fraction of all keys that have a different owner on the `other` ring, from 0 to 1.
     pub fn moved(&self, other: &HashRing<N>) -> f64 {
         let starts = [self, other].map(|ring| ring.arc_starts(0..=u32::MAX));
         let mut starts: Vec<u32> = iter::once(0).chain(starts.into_iter().flatten()).collect();
@@ -237,7 +243,7 @@ impl<N: Clone + Ord + Display> HashRing<N> {
         keys as f64 / KEY_SPACE as f64
     }
 
-    /// Each node with its share of all keys; the shares add up to 1.
+    /// Returns each node with the fraction of all keys that it owns. The fractions add up to 1.
     pub fn shares(&self) -> Vec<(&N, f64)> {
         let mut shares = vec![0.0; self.nodes.len()];
         let mut start = 0;
@@ -262,12 +268,12 @@ impl<N: Clone + Ord + Display> FromIterator<N> for HashRing<N> {
     }
 }
 
-/// An iterator over all nodes of a ring in the order in which they are met from a key on.
+/// An iterator over all nodes of a ring, in the order in which they are met when walking from a key.
 #[derive(Debug, Clone)]
 pub struct PreferenceList<'a, N> {
     nodes: &'a [Node<N>],
     entries: iter::Chain<slice::Iter<'a, u64>, slice::Iter<'a, u64>>,
-    /// The point of the last entry: of several entries with one point only the first counts.
+    /// The point of the previous entry. If several entries have the same point, only the first counts.
     last_point: Option<u64>,
     /// One bit for each node, set when the node was met.
     seen: Vec<u64>,
@@ -290,7 +296,7 @@ impl<'a, N> Iterator for PreferenceList<'a, N> {
     }
 }
 
-/// The point of a key.
+/// Returns the point of a key on the ring.
 pub fn point(key: &[u8]) -> u32 {
     if key.len() == 32 && key.iter().all(u8::is_ascii_hexdigit) {
         let digits = key[..8].iter();
@@ -300,16 +306,16 @@ pub fn point(key: &[u8]) -> u32 {
     (u128::from_be_bytes(Md5::digest(key).into()) >> 96) as u32
 }
 
-/// The entries of a node with so many labels: four for each label, not sorted.
+/// Returns the unsorted entries of a node, four for each of its labels.
 fn entries_of(node: &impl Display, labels: u64, index: u64) -> impl Iterator<Item = u64> {
     (0..labels).flat_map(move |label| {
-        // A label has a hyphen, so it never counts as an md5.
+        // A label contains a hyphen, so `point` never mistakes it for an MD5 hash.
         let head = u64::from(point(format!("{node}-{label}").as_bytes()));
         [0, 4, 8, 12].map(|bits| entry(head << bits, index))
     })
 }
 
-/// A point and the index of its node in one number, which sorts by point, then by node.
+/// Packs a point and a node index into one number, which sorts by point and then by node.
 fn entry(point: u64, node: u64) -> u64 {
     point << 20 | node
 }

@@ -1,11 +1,10 @@
-//! `Location`: where a node is reached, and its name on the ring.
+//! [`Location`] is the address of a node, and also the node's name on the ring.
 //!
-//! A location is an address (an IP address, or a host name that resolves to one) with a port,
-//! written `address:port`. That text is the node's name on the hash ring, so two spellings of
-//! one address would be two nodes. Therefore nodes advertise IP addresses only.
+//! A location consists of an IP address or host name and a port, written as `address:port`. This text
+//! is the node's name on the hash ring, so two spellings of the same address would count as two nodes.
+//! For that reason nodes only advertise IP addresses.
 //!
-//! The original's interface has the port as an `i16`. Its 16 bits are those of the unsigned
-//! port.
+//! The Thrift interface declares the port as an `i16`, whose 16 bits hold the unsigned port number.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -16,30 +15,30 @@ use std::sync::Arc;
 use crate::locator;
 use crate::sys::resolve;
 
-/// The longest address, in bytes: that of a DNS name.
+/// The maximum length of an address in bytes, which is the maximum length of a DNS name.
 pub const MAX_ADDRESS: usize = 255;
 
-/// Where a node is reached: a non-empty address and a port other than 0.
+/// The address and port of a node. The address is never empty, and the port is never 0.
 ///
-/// Clones share the text. Locations are compared and hashed by their text `address:port`.
+/// Locations are compared and hashed by their text, `address:port`. Clones share that text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
-    /// First, because locations are ordered by it.
+    /// This field must come first, because the derived ordering sorts locations by it.
     name: Arc<str>,
     port: u16,
 }
 
-/// Why a text or a wire value is not a location.
+/// The error for a string or a wire value that is not a valid location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadLocation(String);
 
 impl Location {
-    /// The location of `port` at `address`.
+    /// Creates a location from an address and a port.
     ///
     /// # Errors
-    /// The address is empty, is longer than [`MAX_ADDRESS`], or has spaces or control
-    /// characters; the port is 0.
+    /// Fails if the port is 0, or if the address is empty, is longer than [`MAX_ADDRESS`], or contains
+    /// white space or control characters.
     pub fn new(address: &str, port: u16) -> Result<Location, BadLocation> {
         let bad = |reason| Err(BadLocation(reason));
         if address.is_empty() {
@@ -66,29 +65,29 @@ impl Location {
         })
     }
 
-    /// The address, without the port.
+    /// Returns the address without the port.
     pub fn address(&self) -> &str {
         let (address, _) = self.name.rsplit_once(':').unwrap_or((&self.name, ""));
         address
     }
 
-    /// The port.
+    /// Returns the port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// `address:port`, the node's name on the ring.
+    /// Returns `address:port`, which is the node's name on the ring.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The socket addresses of this location, IPv4 first, because the original supports only
-    /// IPv4.
+    /// Resolves this location to socket addresses. IPv4 addresses come first, because legacy nodes only
+    /// support IPv4.
     ///
     /// Blocks while a host name is resolved. An IP address needs no resolution.
     ///
     /// # Errors
-    /// The resolver's.
+    /// Returns the resolver's error if the host name cannot be resolved.
     pub fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
         let mut sockets = resolve(self.address(), self.port)?;
         sockets.sort_by_key(SocketAddr::is_ipv6);

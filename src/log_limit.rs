@@ -1,6 +1,6 @@
-//! `LogLimiter`: a limit on the log lines that peers can cause.
+//! `LogLimiter` limits the rate of log lines that peers can cause.
 //!
-//! Without it, a peer that connects often enough could fill the disk of the log.
+//! Without a limit, a peer that connects often enough could fill the disk that holds the log.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use log::warn;
 use crate::plural::counted;
 use crate::sys::{Instant, Mutex};
 
-/// Lines logged in a second. Further ones are counted.
+/// The maximum number of lines per second. Further lines are only counted.
 const MAX_LINES: u32 = 20;
 
-/// Logs warnings, a limited number a second. Shared by threads. The lock guards the current second,
-/// and is not held while a line is written.
+/// Logs a limited number of warnings per second, and can be shared between threads. The lock guards the
+/// counters of the current second, and is not held while a line is written.
 #[derive(Default)]
 pub(crate) struct LogLimiter(Mutex<Window>);
 
@@ -27,7 +27,8 @@ struct Window {
 }
 
 impl Window {
-    /// If a line may be logged now: how many were suppressed before it.
+    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines that were
+    /// suppressed since the last line was logged.
     fn admit(&mut self, now: Instant) -> Option<u64> {
         let is_over = |start| now.saturating_duration_since(start) >= Duration::from_secs(1);
         if self.start.is_none_or(is_over) {
@@ -43,7 +44,7 @@ impl Window {
 }
 
 impl LogLimiter {
-    /// Logs the line as a warning unless there were too many.
+    /// Logs the line as a warning, unless the rate limit has been reached.
     pub fn warn(&self, line: fmt::Arguments<'_>) {
         let admitted = self.0.lock().admit(Instant::now());
         match admitted {

@@ -1,12 +1,12 @@
-//! `parallel_map`: applies a function to several items at the same time.
+//! `parallel_map` applies a function to several items at the same time.
 
 use crate::sys::{Mutex, thread};
 
-/// The results of `apply` for all `items`, at most `parallel` of them at a time, in no
-/// particular order.
+/// Calls `apply` on all `items`, at most `parallel` at a time, and returns the results in no particular
+/// order. Blocks until all calls have finished.
 ///
-/// Runs on the caller's thread and on new ones, on fewer if they cannot be started. Blocks until
-/// all are done. A panic of `apply` on a new thread omits the results of that thread.
+/// The work runs on the caller's thread and on new threads. If threads cannot be started, fewer are
+/// used. If `apply` panics on a new thread, all results of that thread are omitted.
 pub fn parallel_map<'a, T: Sync, R: Send>(
     items: &'a [T],
     parallel: usize,

@@ -1,9 +1,9 @@
-//! Numbers with their nouns, for logs and messages.
+//! Formats a number together with its noun, for logs and messages.
 
 use std::fmt::Display;
 
-/// A number and its noun, in the plural unless the number is one: `1 copy`, `2 copies`, `0 keys`.
-/// The noun has a regular plural.
+/// Returns the number followed by the noun, which is in the plural unless the number is 1. Examples are
+/// `1 copy`, `2 copies` and `0 keys`. The noun must have a regular plural.
 pub fn counted<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
     let ends_in_ies = noun.strip_suffix('y');
     let ends_in_ies = ends_in_ies.filter(|stem| !stem.ends_with(['a', 'e', 'o']));

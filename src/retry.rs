@@ -1,5 +1,4 @@
-//! Repeating calls: the loop of a caller that waits, and pauses with jitter, so that callers that failed
-//! together do not retry together.
+//! Retry loops, and pauses with jitter that keep callers who failed together from retrying together.
 
 use std::time::Duration;
 
@@ -7,11 +6,13 @@ use crate::error::Error;
 use crate::membership::Rng;
 use crate::sys::{Instant, random_bits, thread};
 
-/// Gets results for `count` items. `attempt` tries those that have none yet. `pause` is told whether that
-/// has brought any, waits before the next attempt, and returns false to give up.
+/// Retries until all `count` items have a result, or until `pause` gives up.
+///
+/// `attempt` tries the items that have no result yet. `pause` receives true if the attempt produced any
+/// new result. It waits before the next attempt, or returns false to give up.
 ///
 /// # Errors
-/// The first one of an attempt.
+/// Returns the first error that `attempt` returns.
 pub(crate) fn until_done<T, E>(
     count: usize,
     mut attempt: impl FnMut(&mut [Option<T>]) -> Result<(), E>,
@@ -27,7 +28,7 @@ pub(crate) fn until_done<T, E>(
     }
 }
 
-/// A pause between half of `base` and one and a half times `base`.
+/// Returns a random duration between 0.5 and 1.5 times `base`.
 pub fn jittered(base: Duration) -> Duration {
     base.mul_f64(0.5 + Rng::new(random_bits() as u64).fraction())
 }
@@ -35,11 +36,11 @@ pub fn jittered(base: Duration) -> Duration {
 /// The pause before a name that does not resolve is looked up again.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 
-/// Repeats `attempt` while it fails because a name does not resolve, for `time` at most: the name of a
-/// container may be known only when it has started.
+/// Repeats `attempt` for up to `time` while it fails because a host name does not resolve. The name of
+/// a container may only resolve once the container has started.
 ///
 /// # Errors
-/// That of the last attempt.
+/// Returns the error of the last attempt.
 pub(crate) fn until_resolved<T>(
     time: Duration,
     mut attempt: impl FnMut() -> Result<T, Error>,

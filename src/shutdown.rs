@@ -1,13 +1,15 @@
-//! `Shutdown`: a request to stop a service, and the wait for it.
+//! [`Shutdown`] lets one thread request that a service stops, and lets other threads wait for that
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::sys::{Condvar, Mutex};
 
-/// A flag that is set once, by any thread, for example on ctrl-C or by `die()`.
+/// A flag that any thread can set to stop a service, for example on Ctrl-C or `die()`. It is never
+/// reset.
 ///
-/// A cheap handle. Clones share the flag.
+/// Cloning is cheap, and clones share the flag.
 #[derive(Clone, Default)]
 pub struct Shutdown {
     shared: Arc<Shared>,
@@ -21,29 +23,30 @@ struct Shared {
 }
 
 impl Shutdown {
-    /// A flag that is not set.
+    /// Creates a flag that is not set.
     pub fn new() -> Shutdown {
         Shutdown::default()
     }
 
-    /// Requests the stop. Does not wait for it.
+    /// Requests the shutdown and returns without waiting for it.
     pub fn request(&self) {
         *self.shared.is_requested.lock() = true;
         self.shared.requested.notify_all();
     }
 
-    /// Was the stop requested? Does not block.
+    /// Returns true if the shutdown has been requested. Does not block.
     pub fn is_requested(&self) -> bool {
         *self.shared.is_requested.lock()
     }
 
-    /// Blocks until the stop is requested.
+    /// Blocks until the shutdown is requested.
     pub fn wait(&self) {
         let mut flag = self.shared.is_requested.lock();
         self.shared.requested.wait_while(&mut flag, |set| !*set);
     }
 
-    /// Blocks until the stop is requested, for `timeout` at most. Returns whether it was.
+    /// Blocks until the shutdown is requested or `timeout` has passed. Returns true if it was
+    /// requested.
     pub fn wait_for(&self, timeout: Duration) -> bool {
         let mut flag = self.shared.is_requested.lock();
         let requested = &self.shared.requested;

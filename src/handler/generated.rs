@@ -1,5 +1,5 @@
-//! The generated handler traits of `locator.Base` and `locator.Locator`, implemented for all
-//! handlers: convert wire values and call the handler.
+//! Implements the generated traits of `locator.Base` and `locator.Locator` for all handlers. Each
+//! method converts the wire values and calls the handler.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
 
     fn handle_get_node(&self, key: Vec<u8>) -> thrift::Result<locator::Location> {
         let owner = self.get_node(&key);
-        // Without an owner, a location that no node has: the original's type has no null.
+        // The original interface cannot return null, so an empty location stands for "no owner".
         let none = || locator::Location::new(String::new(), 0);
         Ok(owner.as_ref().map_or_else(none, Into::into))
     }
@@ -111,14 +111,15 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
     }
 }
 
-/// Decodes the location of a oneway call. Logs why it is malformed, since there is no reply.
+/// Decodes the location argument of a oneway call. If the location is malformed, logs the reason,
+/// because a oneway call has no reply that could report it.
 fn parse_location(method: &str, location: &locator::Location) -> Option<Location> {
     Location::try_from(location)
         .inspect_err(|e| warn!("ignored a call to {method}() with an invalid location: {e}"))
         .ok()
 }
 
-/// Decodes locations. Leaves out malformed ones.
+/// Decodes locations and skips malformed ones.
 fn parse_locations(locations: &[locator::Location]) -> Vec<Location> {
     let parsed = locations.iter().map(Location::try_from);
     parsed.flatten().collect()

@@ -1,4 +1,4 @@
-//! [`serve()`] and [`serve_base()`]: run a service until it is asked to stop.
+//! [`serve()`] and [`serve_base()`] run a service until it is asked to stop.
 
 use log::{info, warn};
 use thrift::server::TProcessor;
@@ -12,14 +12,15 @@ use crate::rpc::dispatch::Methods;
 use crate::rpc::server::ServerHandle;
 use crate::sys::thread;
 
-/// Serves a handler of an interface that extends `locator.Base`, until its
+/// Runs a service whose interface extends `locator.Base`. Blocks until its
 /// [`Shutdown`](crate::shutdown::Shutdown) is requested, for example by `die()`.
 ///
-/// `processor` is the constructor of the generated processor: `MySyncProcessor::new`. Blocks.
+/// `processor` is the constructor of the generated processor, such as `MySyncProcessor::new`.
 ///
 /// # Errors
-/// [`Error::Bind`] if the endpoint is served already; [`Error::Io`] if no thread can be started;
-/// [`Error::Usage`] if it is to be shown by HTTP, which shows nodes of a network.
+/// - [`Error::Bind`] if the endpoint is already being served.
+/// - [`Error::Io`] if a thread cannot be started.
+/// - [`Error::Usage`] if the endpoint has an HTTP address. HTTP is only available for cluster nodes.
 pub fn serve_base<H, P>(handler: H, processor: impl FnOnce(H) -> P) -> Result<(), Error>
 where
     H: BaseHandler + Clone,
@@ -39,17 +40,17 @@ where
     Ok(())
 }
 
-/// Serves a handler of an interface that extends `locator.Locator`: joins the network of the first
-/// of `peers` that replies, serves until the [`Shutdown`](crate::shutdown::Shutdown) is requested,
-/// and leaves.
+/// Runs a service whose interface extends `locator.Locator`. The node joins the cluster of the first of
+/// `peers` that replies, serves calls until its [`Shutdown`](crate::shutdown::Shutdown) is requested,
+/// and then leaves the cluster. This function blocks for the whole time.
 ///
-/// Without peers, joins a peer with the same service type on this host, or starts a new network;
-/// if the only one is the node itself, starts a new network. Calls are served while the node joins, so two nodes that start at the same moment
-/// find each other. Blocks.
+/// If `peers` is empty, the node looks for a peer with the same service type on this host, and starts a
+/// new cluster if it finds none. If the only peer is the node itself, it also starts a new cluster. The
+/// node serves calls while it joins, so two nodes that start at the same moment find each other.
 ///
 /// # Errors
-/// No given peer can be reached, or one belongs to another network; no thread can be started;
-/// [`Error::Bind`] if the endpoint is served already.
+/// Fails if none of the peers can be reached, if a peer belongs to a different cluster, or if a thread
+/// cannot be started. Returns [`Error::Bind`] if the endpoint is already being served.
 pub fn serve<H, P>(
     handler: H,
     processor: impl FnOnce(H) -> P,
@@ -92,7 +93,7 @@ where
     Ok(())
 }
 
-/// Runs the HTTP server of a handler on a thread of its own, if there is to be one.
+/// Starts the handler's HTTP server on a new thread, if an HTTP address is configured.
 fn start_http<H: LocatorHandler>(handler: &H) -> Result<Option<ServerHandle>, Error> {
     let Some(server) = handler.endpoint().take_http_server() else {
         return Ok(None);
@@ -103,7 +104,7 @@ fn start_http<H: LocatorHandler>(handler: &H) -> Result<Option<ServerHandle>, Er
     started.map(|_| Some(handle)).map_err(Error::Io)
 }
 
-/// Runs the server of a handler on a thread of its own while `body` runs.
+/// Runs the handler's server on a separate thread until `body` returns.
 fn while_serving<H, P, T>(
     handler: &H,
     processor: impl FnOnce(H) -> P,
@@ -119,7 +120,7 @@ where
     let shutdown = handler.endpoint().shutdown().clone();
     let run = move || {
         server.run(processor, methods);
-        // The server may also end because it could not start a thread.
+        // The server also stops if it cannot start a thread. The service must then shut down.
         shutdown.request();
     };
     let thread = thread::Builder::new().name("server".into()).spawn(run);
@@ -132,7 +133,7 @@ where
     Ok(result)
 }
 
-/// The oneway and local methods of the library's interfaces and of the handler's.
+/// Collects the oneway and local methods of the library's interfaces and of the handler's interface.
 fn methods<H: BaseHandler>(handler: &H) -> Methods {
     let mut oneway = service_chain(&["debug", "die", "join", "remove", "add"]);
     oneway.extend(handler.oneway_methods());

@@ -1,4 +1,5 @@
-//! Calls to other nodes: what the driver has to do, and what it reports.
+//! The calls that the membership asks the driver to make, and the outcomes that the driver reports
+//! back.
 
 use std::time::Duration;
 
@@ -29,10 +30,11 @@ pub enum Request {
     PingReq(Location),
     /// `get_all()`, for a legacy node. Its reply is a [`Reply::All`].
     GetAll,
-    /// `add(location, authorities)`, for a legacy node. The authorities are all members, so that it
-    /// does not forward the message. Reported as [`Reply::Done`].
+    /// `add(location, authorities)`, for a legacy node. All members are listed as authorities, so that
+    /// the legacy node does not forward the message. Reported as [`Reply::Done`].
     Add(Location, Vec<Location>),
-    /// `remove(location, authorities)`, as `add`.
+    /// `remove(location, authorities)`, for a legacy node. It is sent and reported in the same way as
+    /// `add`.
     Remove(Location, Vec<Location>),
 }
 
@@ -42,26 +44,26 @@ pub type Outcome = Result<Reply, Failure>;
 /// The reply to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// To `exchange`. The core checks whether it comes from the same network.
+    /// The reply to `exchange`. The state machine checks whether it comes from the same cluster.
     Gossip(Gossip),
-    /// To `ping_req`: could the peer reach the location?
+    /// The reply to `ping_req`, which is true if the peer could reach the location.
     PingReq(bool),
-    /// To `get_all`.
+    /// The reply to `get_all`.
     All(Vec<Location>),
-    /// None: a oneway call was sent.
+    /// A oneway call was sent, so there is no reply.
     Done,
 }
 
 /// How a call failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// The peer does not know the method: it is a legacy node.
+    /// The peer does not know the method, which means that it is a legacy node.
     UnknownMethod,
-    /// The connection was refused: the process has ended, or a firewall rejects packets. The suspect
-    /// timeout is short.
+    /// The connection was refused, because the process has exited or a firewall rejects packets. This
+    /// leads to a short suspect timeout.
     Refused,
-    /// No reply within the timeout, no route to the host, or a reply that cannot be read. The
-    /// driver reports this if in doubt, because the suspect timeout is longer.
+    /// The call timed out, there is no route to the host, or the reply was unreadable. The driver
+    /// reports this failure when in doubt, because it leads to the longer suspect timeout.
     NoReply,
 }
 
@@ -70,11 +72,12 @@ pub enum Failure {
 pub(super) enum Purpose {
     /// Spreads rumors. The result decides how long the node stays hot.
     Gossip,
-    /// Finds out whether the peer replies, or compares all records. Every other exchange.
+    /// Checks whether the peer replies, or compares all records. This covers every exchange that is not
+    /// gossip.
     Probe,
     /// Asks a legacy node for its list.
     ProbeLegacy,
-    /// Lets the peer probe this other member.
+    /// Asks the peer to probe the given member.
     PingReq(Location),
     /// Informs a legacy node of a change.
     LegacyNotify,
@@ -88,6 +91,7 @@ pub(super) struct Call {
     pub called_at: Duration,
     /// This node's digest at the time of the call.
     pub digest: u64,
-    /// The request had all records of this node. No push-pull has to follow its reply.
+    /// True if the request contained all records of this node, so that no push-pull is needed
+    /// afterwards.
     pub full: bool,
 }

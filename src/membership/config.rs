@@ -1,132 +1,139 @@
-//! The constants of the protocol, with their units and reasons: intervals, timeouts and limits.
+//! The intervals, timeouts and limits of the membership protocol, with the reasons for their values.
 //!
-//! All nodes of a network should use the same. Nodes with different ones still converge, within the
-//! times of the slowest one.
+//! All nodes of a cluster should use the same values. Nodes with different values still converge, at
+//! the pace of the slowest node.
 
 use std::time::Duration;
 
 use super::tags::Tags;
 
-/// Interval in which a cold node probes two members: its successor in sorted order, and
-/// the next one of a shuffled round. The successor bounds the time to detect a crash in a
-/// network of any size; the round covers a successor that is down itself. 1 s: two
-/// requests and two replies of some 100 bytes stay below 500 bytes a second. Beside legacy nodes
-/// its successor of ours is a third one.
+/// The interval in which a cold node probes two members: its successor in sorted order, and the next
+/// member of a shuffled list.
+///
+/// Probing the successor bounds the time to detect a crash in a cluster of any size. The shuffled list
+/// covers members whose predecessor is also down. At this interval, two requests and two replies of
+/// about 100 bytes each stay below 500 bytes per second. If the successor is a legacy node, the next
+/// member that is not a legacy node is probed as well.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between two gossip rounds of a hot node. 100 ms.
+/// The interval between two gossip rounds of a hot node.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The longest delay until the first gossip round of a node that became hot; the delay is
-/// random. Short, because a rumor needs several hops; not zero, so that rumors which
-/// arrive together are sent together. 20 ms.
+/// The maximum of the random delay before a node that has become hot starts to gossip. The delay is
+/// short because a rumor needs several hops. It is not zero, so that rumors which arrive together are
+/// sent together.
 pub const MAX_GOSSIP_DELAY: Duration = Duration::from_millis(20);
 
-/// Random members that a hot node exchanges rumors with in each round. 2.
+/// The number of random members that a hot node exchanges rumors with in each round.
 pub const GOSSIP_FANOUT: usize = 2;
 
-/// Gossip exchanges in a row from which neither side learned, after which a node is cold
-/// ("feedback with a counter", Demers et al., 1987). 3: with fewer, more nodes depend on
-/// the slower anti-entropy; with more, a crash, which is two rumors, costs over ten calls
-/// a node.
+/// A node becomes cold after this many consecutive gossip exchanges from which neither side learned
+/// anything ("feedback with a counter", Demers et al., 1987). With a lower value, more nodes would
+/// depend on the slower anti-entropy. With a higher value, the two rumors about a crash would cost more
+/// than ten calls per node.
 pub const MAX_USELESS_EXCHANGES: u32 = 3;
 
-/// Rumors in one exchange. Anti-entropy spreads the rest. 256 records are some 15 kB.
+/// The maximum number of rumors in one exchange, which amounts to about 15 kB. Anti-entropy spreads the
+/// rest.
 pub const MAX_RUMORS: usize = 256;
 
-/// The shortest interval between two push-pulls that a node starts. 1 s: while many records
-/// change, digests differ all the time, and each exchange would send all records.
+/// The minimum interval between two push-pulls that a node starts. While many records are changing,
+/// digests differ all the time, and without this limit every exchange would send all records.
 pub const PUSH_PULL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval in which one seed off the ring, and perhaps one DOWN member, is called, so that a
-/// healed partition merges. 2 s.
+/// The interval in which a node calls one seed that is off the ring, and possibly DOWN members. These
+/// calls merge the cluster again after a network partition has healed.
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The same for a node that knows no other live member. 250 ms: a seed may be starting, and
-/// the node has no other calls to make.
+/// Replaces [`RECONNECT_INTERVAL`] while a node knows no other live member. It is short because a seed
+/// may be starting, and the node has no other calls to make.
 pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the driver waits for a reply before it reports
-/// [`NoReply`](super::Failure::NoReply). 500 ms.
+/// How long the driver waits for a reply before it reports [`NoReply`](super::Failure::NoReply).
 pub const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a member that received `ping_req` waits for the target's reply. 400 ms: less
-/// than [`CALL_TIMEOUT`], so that a negative reply still arrives in time.
+/// How long a member that received `ping_req` waits for the target's reply. It is shorter than
+/// [`CALL_TIMEOUT`], so that a negative answer still reaches the caller in time.
 pub const PING_REQ_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Members that are sent `ping_req` before a member is suspected. 3 (SWIM's k).
+/// The number of members that are sent `ping_req` before a member is suspected (the parameter k of
+/// SWIM).
 pub const PING_REQ_FANOUT: usize = 3;
 
-/// From SUSPECT to DOWN if the connection was refused: the host replies, the process is
-/// gone. 1 s, for a process that restarts and for refutations.
+/// The time from SUSPECT to DOWN if the connection was refused, which suggests that the host is up but
+/// the process has exited. It leaves time for a restart or a refutation.
 pub const REFUSED_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// From SUSPECT to DOWN if there was no reply; multiplied by local health. 4 s: longer
-/// than a busy machine pauses a process.
+/// The time from SUSPECT to DOWN if there was no reply. It is longer than the pauses of a process on a
+/// busy machine, and is extended further if this node's local health is bad.
 pub const SUSPECT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// From SUSPECT to DOWN if the layer above reported the member and the connection was
-/// refused. 150 ms, for some 200 ms in total.
+/// The time from SUSPECT to DOWN if the service reported the member as unreachable and the connection
+/// was refused. The whole detection then takes about 200 ms.
 pub const URGENT_REFUSED_SUSPECT_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// From SUSPECT to DOWN if the layer above reported the member and there was no reply;
-/// multiplied by local health. 2 s, for less than 5 s in total: 1.5 s until the first call
-/// has failed, 1 s for the probe and the indirect probe, and this. With the indirect probe
-/// it takes longer than the 2 s after which a node without contact stops serving its keys,
-/// so a node is not replaced while it still serves.
+/// The time from SUSPECT to DOWN if the service reported the member as unreachable and there was no
+/// reply. It is extended if this node's local health is bad.
+///
+/// The whole detection takes less than 5 s: 1.5 s until the first call fails, 1 s for the direct and
+/// indirect probes, and then this timeout. A node that has lost contact stops serving its keys after 2
+/// s. The indirect probe and this timeout together take longer than that, so a node is never replaced
+/// while it is still serving.
 pub const URGENT_SUSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Nodes that send the suspect its own record, on average, of all that learn of a
-/// suspicion. 8: enough that one of them reaches it.
+/// The average number of nodes that tell a suspect about the suspicion. It is high enough that at least
+/// one of them is likely to get through.
 pub const SUSPECT_NOTIFIERS: f64 = 8.0;
 
-/// How late a tick must be for the process to count as paused. 500 ms, as [`CALL_TIMEOUT`]:
-/// after such a pause, calls have timed out without the peers' fault.
+/// How late a tick must be for the process to count as paused. It equals [`CALL_TIMEOUT`], because
+/// after such a pause calls time out through no fault of the peers.
 pub const PAUSE_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// How long the tombstone of a LEFT member is kept, so that late rumors are recognized as
-/// stale. 1 h.
+/// How long the tombstone of a LEFT member is kept, so that late rumors are recognized as stale.
 pub const LEFT_RETENTION: Duration = Duration::from_secs(3600);
 
-/// How long a leaving node still replies, at least. 500 ms, as [`CALL_TIMEOUT`]: calls that were
-/// made before the others knew get their reply.
+/// The minimum time for which a leaving node keeps replying. It equals [`CALL_TIMEOUT`], so that calls
+/// from nodes that did not know about the leave yet still get a reply.
 pub const LEAVE_LINGER: Duration = Duration::from_millis(500);
 
-/// Calls in flight. 16: enough to gossip at full speed while every second call times out.
+/// The maximum number of calls in flight. It is enough to gossip at full speed while half of the calls
+/// time out.
 pub const MAX_CALLS: usize = 16;
 
-/// After this time the core drops a call whose outcome the driver never reported. 10 s.
+/// The time after which the state machine drops a call whose outcome the driver has not reported.
 pub const CALL_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Calls to a candidate, a location known from `join`, `add` or `get_all` only, before it
-/// is recorded as DOWN; at most one [`RECONNECT_INTERVAL`] apart. 5.
+/// How often a candidate is called before it is recorded as DOWN. A candidate is a location that is
+/// only known from `join`, `add` or `get_all`. The calls are at most one [`RECONNECT_INTERVAL`] apart.
 pub const MAX_ATTEMPTS: u32 = 5;
 
-/// Locations that wait for a probe outside the schedule. 64.
+/// The maximum number of locations that wait for a probe outside the regular schedule.
 pub const MAX_QUEUED_PROBES: usize = 64;
 
-/// How far an incarnation may be ahead of this node's time. 24 h: nodes of earlier releases go by
-/// their wall clocks.
+/// How far an incarnation may be ahead of this node's time. The limit is generous because nodes of
+/// earlier releases use their wall clocks.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
-/// The shortest interval between two events about rejected gossip of one sender. 1 min.
+/// The minimum interval between two events about rejected gossip from the same sender.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The tags of a node, and the constants that tests vary.
+/// A node's tags, and the protocol parameters that tests need to vary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// How long a member stays on the ring after it changed from ALIVE to DOWN here without being
-    /// SUSPECT in between. 4 s: when the sides of a partition meet, members of both are DOWN on
-    /// the other side and need this time to refute.
+    /// How long a member stays on the ring after it has changed directly from ALIVE to DOWN at this
+    /// node. The default is 4 s. When a network partition heals, each side has the other side's members
+    /// marked DOWN, and they need this time to refute.
     pub grace: Duration,
-    /// How long the tombstone of a DOWN member is kept, and its location called. 24 h.
+    /// How long the tombstone of a DOWN member is kept and its location is called. The default is 24
+    /// hours.
     pub down_retention: Duration,
-    /// Live members in the table; more are rejected. 5,000: with the tombstones, all records
-    /// must fit in one gossip ([`MAX_RECORDS`](super::gossip::MAX_RECORDS)).
+    /// The maximum number of live members. Further members are rejected. The default is 5,000, because
+    /// all records including tombstones must fit into one gossip message
+    /// ([`MAX_RECORDS`](super::gossip::MAX_RECORDS)).
     pub max_live: usize,
-    /// DOWN and LEFT records in the table; the oldest are dropped first. 4,000.
+    /// The maximum number of DOWN and LEFT records. The oldest are dropped first. The default is 4,000.
     pub max_tombstones: usize,
-    /// What the operator says about this node.
+    /// The labels that the operator gives this node.
     pub tags: Tags,
 }
 

@@ -1,7 +1,7 @@
-//! `Membership`: the state of one node, and its construction.
+//! Defines `Membership`, the protocol state of one node, and its constructor.
 //!
-//! Its methods are in the files of their subjects: `inputs` and `queries` have those for the
-//! driver; the map in the module's documentation has the rest.
+//! The other methods are grouped by subject in the files under `core/`. The driver uses the methods in
+//! `inputs` and `queries`. The documentation of the `membership` module lists all files.
 
 mod apply;
 mod calls;
@@ -27,45 +27,49 @@ use super::rng::Rng;
 use super::table::MemberTable;
 use crate::location::Location;
 
-/// The time of an input, by two clocks.
+/// The time of an input, as a monotonic time and as a cluster time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// Time since any fixed start; never goes back. Measures all intervals.
+    /// The time since an arbitrary fixed start. It never goes back, and is used to measure all
+    /// intervals.
     pub monotonic: Duration,
-    /// The network's time in milliseconds, used for incarnations only. May be set forward and back.
+    /// The cluster time in milliseconds. It is only used for incarnations, and may be set forward or
+    /// back.
     pub unix_millis: i64,
 }
 
-/// The last message of a member.
+/// Describes the last message that was received from a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contact {
-    /// Its digest in that message. None for a legacy node.
+    /// The member's digest in that message, or `None` for a legacy node.
     pub digest: Option<u64>,
     /// When it arrived, by this node's monotonic clock.
     pub at: Duration,
 }
 
-/// A member to which a call failed, while helpers try to reach it.
+/// The state of an indirect probe, in which helpers try to reach a member after a direct call has
+/// failed.
 #[derive(Debug, Clone)]
 struct IndirectProbe {
     /// How the call failed.
     pub failure: Failure,
     /// When the failed call was made.
     pub called_at: Duration,
-    /// The member's incarnation at the start. If it has changed, the member has refuted.
+    /// The member's incarnation when the probe started. A change means that the member has refuted a
+    /// suspicion.
     pub incarnation: i64,
     /// Helpers that have not replied yet.
     pub awaited: usize,
-    /// No helper has replied: this node may be cut off itself.
+    /// True while no helper has replied, which suggests that this node itself is cut off.
     pub is_cut_off: bool,
 }
 
 /// The membership protocol of one node, as a state machine.
 ///
-/// No method blocks or touches a socket, thread, lock or clock. The driver calls
-/// [`tick`](Membership::tick) at the time that [`wake_at`](Membership::wake_at) returns, makes
-/// the calls that it gets, and reports each outcome by [`reply`](Membership::reply). After every
-/// method that takes `&mut self` it takes the [`events`](Membership::events) and reads
+/// No method blocks or uses a socket, thread, lock or clock. The driver calls
+/// [`tick`](Membership::tick) at the time that [`wake_at`](Membership::wake_at) returns, makes the
+/// calls that the tick asks for, and reports each outcome with [`reply`](Membership::reply). After
+/// every method that takes `&mut self`, the driver takes the [`events`](Membership::events) and reads
 /// `wake_at` again.
 #[derive(Debug, Clone)]
 pub struct Membership {
@@ -75,15 +79,16 @@ pub struct Membership {
     rng: Rng,
     now: Now,
     table: MemberTable,
-    /// Live members and those in grace; this node included until it leaves.
+    /// The live members and the members in their grace period. Includes this node until it leaves.
     ring: BTreeSet<Location>,
     contacts: BTreeMap<Location, Contact>,
-    /// Locations whose records have changed recently, the newest last. An exchange has their
+    /// The locations whose records have changed recently, newest last. Every exchange includes their
     /// current records.
     rumors: Vec<Location>,
-    /// This node has withdrawn a record of its own that was too far ahead of the network's time.
+    /// True if this node has withdrawn its own record because it was too far ahead of the cluster time.
     was_ahead: bool,
-    /// How slow this node seems itself; 0 is healthy (see `failure_detector`).
+    /// A score for how slow this node itself appears to be, where 0 is healthy (see
+    /// `failure_detector`).
     local_health: u32,
     /// The calls in flight. Tokens increase with time.
     calls: BTreeMap<Token, Call>,
@@ -92,34 +97,37 @@ pub struct Membership {
     outbox: Vec<Action>,
     /// When each SUSPECT member became SUSPECT here.
     suspect_since: BTreeMap<Location, Duration>,
-    /// When a SUSPECT member becomes DOWN, a DOWN one in grace leaves the ring, and the record of
-    /// one that is gone is dropped.
+    /// Each member's next deadline: when a SUSPECT member becomes DOWN, when a grace period ends, or
+    /// when a tombstone is dropped.
     timers: Timers,
     /// Running indirect probes, by target.
     indirect_probes: BTreeMap<Location, IndirectProbe>,
-    /// Members that do not reply to this node while a helper reaches them, each with that helper.
+    /// Maps each member that this node cannot reach directly to a helper that can reach it.
     cut_links: BTreeMap<Location, Location>,
-    /// Members that are DOWN and may be running, each with the time since when: there is no proof
-    /// that their processes have ended (see `failure_detector`).
+    /// The DOWN members that are not proven to have exited (see `failure_detector`), each with the time
+    /// at which it became DOWN.
     out_of_reach: BTreeMap<Location, Duration>,
-    /// The last incarnations of members that were declared gone, and until when gossip leaves them out.
+    /// For each member that was declared gone, its last incarnation and the time until which gossip
+    /// about it is ignored.
     declared_gone: BTreeMap<Location, (i64, Duration)>,
-    /// They are not forgotten without proof.
+    /// True if members that are out of reach must be remembered until there is proof that they have
+    /// exited.
     keeps_out_of_reach: bool,
-    /// Members that the layer above reported as unreachable: their suspect timeouts are short.
+    /// The members that the service has reported as unreachable. They get shorter suspect timeouts.
     urgent: BTreeSet<Location>,
-    /// When locations are probed outside the schedule.
+    /// The probes that are queued outside the regular schedule, with their due times.
     probe_queue: Timers,
     /// Locations known from `join`, `add` or `get_all` only, with the number of failed calls.
     candidates: BTreeMap<Location, u32>,
-    /// Legacy nodes whose last list had this node.
+    /// The legacy nodes whose latest member list included this node.
     listed_by: BTreeSet<Location>,
-    /// The configured peers, each with the location that the node there uses for itself, if it is
-    /// another one. A peer is called for as long as this node runs, while it is not live.
+    /// The configured peers. If a peer advertises a different location, that location is stored as the
+    /// value. This node keeps calling a seed whenever the seed is not a live member.
     seeds: BTreeMap<Location, Option<Location>>,
     /// Members that are still to be probed in this round.
     probe_round: Vec<Location>,
-    /// Was the last scheduled probe one of the round, not of the successor?
+    /// True if the last scheduled probe went to a member of the round, and false if it went to the
+    /// successor.
     probed_round_robin: bool,
     /// The next gossip round; None while the node is cold.
     gossip_at: Option<Duration>,
@@ -129,21 +137,22 @@ pub struct Membership {
     reconnect_at: Duration,
     /// When this node last started a push-pull because of different digests.
     last_push_pull: Option<Duration>,
-    /// The end of the last pause of this process, or its start.
+    /// The time at which this process started or last resumed after a pause.
     running_since: Duration,
     leaving_since: Option<Duration>,
     /// Events that the driver has not taken yet.
     pending_events: Vec<Event>,
-    /// A member has left since the driver asked.
+    /// True if a member has left since the driver last called `take_new_leaver`.
     has_new_leaver: bool,
-    /// Until when no rejected gossip of a sender is reported.
+    /// For each sender, the time until which further rejected gossip is not reported.
     reported: Timers,
 }
 
 impl Membership {
-    /// The node `me` of `network`, which knows only itself and `seeds`. Its own location among
-    /// the seeds is ignored. Nodes should have different `random_seed`s; equal seeds, times and
-    /// inputs give equal decisions.
+    /// Creates the state of node `me` in the cluster named `network`. The node initially knows only
+    /// itself and `seeds`, and ignores its own location among the seeds. Each node should get a
+    /// different `random_seed`. The same random seed, times and inputs always lead to the same
+    /// decisions.
     pub fn new(
         me: Location,
         network: Arc<str>,
@@ -207,13 +216,13 @@ impl Membership {
         membership
     }
 
-    /// This node's own record.
+    /// Returns this node's own record.
     pub fn own_record(&self) -> Member {
         let own = self.table.get(&self.me);
         own.expect("a node's own record is never dropped").clone()
     }
 
-    /// Is no other member on the ring?
+    /// Returns true if no other member is on the ring.
     fn is_alone(&self) -> bool {
         self.ring.iter().all(|member| *member == self.me)
     }

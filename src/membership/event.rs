@@ -1,4 +1,4 @@
-//! Events: changes of the ring, and what the driver logs.
+//! Membership events, which are ring changes and notices for the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::tags::Tags;
 use crate::location::Location;
 
-/// What has happened to a member, or was noticed about it.
+/// Something that has happened to a member, or that this node has noticed about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The member. May be this node.
+    /// The member that the event is about, which may be this node.
     pub location: Location,
     /// What has happened.
     pub kind: EventKind,
@@ -18,7 +18,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Has the ring changed, or a member of it restarted?
+    /// Returns true if a member was added to the ring, was removed from it, or has restarted.
     pub fn is_ring_change(&self) -> bool {
         use EventKind::{Added, Down, Left, Restarted};
         matches!(self.kind, Added | Down | Left | Restarted)
@@ -28,56 +28,58 @@ impl Event {
 /// What has happened to a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EventKind {
-    /// It was added to the ring.
+    /// The member was added to the ring.
     Added,
-    /// It was removed from the ring: it could not be reached.
+    /// The member was removed from the ring because it could not be reached.
     Down,
-    /// It was removed from the ring: it announced that it leaves.
+    /// The member was removed from the ring because it announced that it is leaving.
     Left,
-    /// It has a new generation: its process has restarted and lost its memory, or it was declared
-    /// down and has missed what others did since.
+    /// The member has a new generation. Either its process has restarted and lost its memory, or it was
+    /// declared down and has missed what the other members did in the meantime.
     Restarted,
-    /// It has other tags than the process there before it.
+    /// The member's tags differ from the tags of the previous process at the same location.
     TagsChanged,
     /// This node received a false record about itself and refuted it with this new incarnation.
     Refuted(i64),
-    /// This node suspects the member itself: a call failed, and so did the indirect probe.
+    /// This node suspects the member, because both a direct call and the indirect probe failed.
     Suspected,
-    /// Others suspect it.
+    /// Another node suspects the member.
     SuspectedByOthers,
-    /// It has refuted a suspicion.
+    /// The member has refuted a suspicion.
     RefutedByMember,
-    /// It does not reply to this node, but to this other one.
+    /// The member does not reply to this node, but does reply to the given helper.
     LinkCut(Location),
-    /// It replies to this node again.
+    /// The member replies directly to this node again.
     LinkRestored,
-    /// It is DOWN, and there is proof that its process has ended.
+    /// The member is DOWN, and there is proof that its process has exited.
     Exited,
     /// An operator declared the DOWN member gone for good.
     DeclaredGone,
-    /// It turned out to be a legacy node.
+    /// The member turned out to be a legacy node.
     LegacyPeer,
-    /// The node there belongs to this other network.
+    /// The node at this location belongs to another cluster, whose name is given.
     ForeignNetwork(Arc<str>),
-    /// A part of its gossip was rejected.
+    /// Part of the gossip that the member sent was rejected.
     GossipRejected(RejectReason),
-    /// This process was paused for this time. Calls that timed out during it were ignored.
+    /// This process was paused for the given time. Calls that timed out during the pause were ignored.
     ProcessPaused(Duration),
 }
 
-/// Why a part of a gossip was rejected.
+/// The reason why part of a gossip message was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RejectReason {
-    /// This number of records had no location, no status, or an impossible incarnation.
+    /// The given number of records were malformed, for example because they had no location, no status,
+    /// or an impossible incarnation.
     #[error("{0} member records are malformed")]
     Unreadable(usize),
-    /// An incarnation is too far ahead of this node's clock: one of the two clocks is wrong.
+    /// An incarnation is too far ahead of this node's clock, so either this node's or the sender's
+    /// clock is wrong.
     #[error(
         "a member record has a timestamp (incarnation) far in the future: check the clocks of \
      this node and of the sender"
     )]
     ClockSkew,
-    /// The table has its maximum of live members.
+    /// The member table already holds the maximum number of live members.
     #[error("this node already knows the maximum number of live members")]
     TableFull,
 }

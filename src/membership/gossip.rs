@@ -1,4 +1,4 @@
-//! `Gossip`: the request and the reply of an `exchange`.
+//! [`Gossip`] is the message that nodes send in the request and the reply of an `exchange`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,45 +8,47 @@ use super::member::Member;
 use crate::location::Location;
 use crate::locator;
 
-/// Records in one gossip. More than a full table has, so a longer gossip is malformed and is
-/// rejected as a whole.
+/// The maximum number of records in one gossip message. Even a full member table has fewer records, so
+/// a longer message is malformed and is rejected as a whole.
 pub const MAX_RECORDS: usize = 10_000;
 
-/// Length of a network's name in bytes.
+/// The maximum length of a cluster name in bytes.
 pub const MAX_NETWORK_NAME: usize = 255;
 
 /// The request or the reply of an `exchange`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gossip {
-    /// The node that sends it.
+    /// The node that sent the message.
     pub sender: Location,
-    /// The sender's network: its service type and, behind a slash, its id unless the sender has
-    /// none yet. Networks of different names do not merge.
+    /// The sender's cluster name, which is its service type followed by a slash and the cluster id, if
+    /// the sender has an id yet. Clusters with different names do not merge.
     pub network: Arc<str>,
     /// The sender's digest: the wrapping sum of its live records' digests.
     pub digest: u64,
-    /// Rumors, corrections, or every record of the sender.
+    /// Rumors, corrections to the receiver's records, or all records of the sender.
     pub members: Vec<Member>,
-    /// In a request: `members` is everything the sender knows; reply with the rest.
+    /// True in a request if `members` holds all records of the sender. The reply then holds the records
+    /// that the sender lacks.
     pub full: bool,
-    /// In a reply: the request changed the table of the node that replies, so the caller stays
-    /// hot.
+    /// True in a reply if the request changed the member table of the replying node. The caller then
+    /// keeps gossiping.
     pub learned: bool,
     /// In the reply to `members`: the peer through which the sender is joining.
     pub joins: Option<Location>,
-    /// When the sender forgets members that are gone, from now on.
+    /// For members that are down or have left, the time until the sender drops their records.
     pub forget_in: BTreeMap<Location, Duration>,
-    /// Members that are DOWN and whose processes are known to have ended.
+    /// The members that are DOWN and whose processes are known to have exited.
     pub ended: BTreeSet<Location>,
-    /// Records that could not be read and were left out. 0 in a gossip to be sent.
+    /// The number of malformed records that were skipped during decoding. It is 0 in an outgoing
+    /// message.
     pub refused: usize,
 }
 
 impl TryFrom<locator::Gossip> for Gossip {
     type Error = String;
 
-    /// Reads a gossip. Malformed records are left out and counted. The error says why the gossip is
-    /// rejected as a whole.
+    /// Decodes a gossip message. Malformed records are skipped and counted. An error means that the
+    /// whole message is rejected, and says why.
     fn try_from(wire: locator::Gossip) -> Result<Gossip, String> {
         let sender = wire.sender.unwrap_or_default();
         let sender = Location::try_from(&sender);

@@ -1,8 +1,10 @@
-//! `Member`: one node's record of one location, and which of two records supersedes the other.
+//! `Member` is a node's record of one location. This file also defines which of two records wins a
+//! merge.
 //!
-//! Two records of one location merge to the larger by (incarnation, status, generation, tags). A
-//! maximum is commutative, associative and idempotent: nodes that have received the same records
-//! have equal tables, in whatever order, however often and by whatever path the records arrived.
+//! When two records of the same location are merged, the record with the larger (incarnation, status,
+//! generation, tags) wins. Taking a maximum is commutative, associative and idempotent. Nodes that have
+//! received the same records therefore have equal tables, no matter in which order, how often, or by
+//! which path the records arrived.
 
 use std::fmt;
 
@@ -10,66 +12,75 @@ use super::tags::Tags;
 use crate::location::Location;
 use crate::locator;
 
-/// The state of a member. At an equal incarnation a later variant supersedes an earlier one.
+/// The state of a member. If two records have the same incarnation, the later variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// Written by the member itself: it runs.
+    /// The member is running. The member sets this status itself.
     Alive,
-    /// Written by a node that could not reach it: on the ring, with time to refute.
+    /// Another node could not reach the member. The member stays on the ring and has time to refute the
+    /// suspicion.
     Suspect,
-    /// Written by a node whose suspect timeout has expired: off the ring.
+    /// The member did not refute a suspicion in time, and is removed from the ring.
     Down,
-    /// Written by the member itself: off the ring, though its process may still reply.
+    /// The member has announced that it is leaving. It is off the ring, but its process may still
+    /// reply.
     Left,
 }
 
-/// A record of one location.
+/// What a node knows about the member at one location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// The location that the record is about.
     pub location: Location,
-    /// Raised by the member itself, when it starts and when it refutes: the larger one of its unix
-    /// milliseconds and the last known incarnation + 1.
+    /// The version of the record. The member raises it when it starts and when it refutes a suspicion.
+    /// The new value is the current time in milliseconds or the last known incarnation plus 1,
+    /// whichever is larger.
     pub incarnation: i64,
     /// The state of the member.
     pub status: Status,
-    /// The incarnation with which the process at that location became a member. A new one means
-    /// that state of the old one is lost: the process has restarted, or it was declared down and
-    /// has missed what the others did since. Refuting a suspicion does not change it. 0 for a
-    /// legacy node: nobody can tell whether its process has restarted.
+    /// The incarnation with which the process at this location became a member.
+    ///
+    /// A new generation means that the state of the previous generation is lost. Either the process has
+    /// restarted, or it was declared down and has missed what the other members did in the meantime.
+    /// Refuting a suspicion does not change the generation. It is always 0 for a legacy node, whose
+    /// restarts cannot be detected reliably.
     pub generation: i64,
-    /// What its operator says about it. The same for all records of a generation, unless a sender
-    /// lies: then the member refutes the larger ones. A legacy node has none.
+    /// The labels that the operator gave the member. All records of one generation have the same tags.
+    /// If a sender forges a record with tags that sort higher, the member refutes it. A legacy node has
+    /// no tags.
     pub tags: Tags,
 }
 
 impl Status {
-    /// Is a member with this status part of the digest and of the ring?
+    /// Returns true for ALIVE and SUSPECT. Members with these statuses are on the ring and count
+    /// towards the digest.
     pub fn is_live(self) -> bool {
         self <= Status::Suspect
     }
 }
 
 impl Member {
-    /// Is this the record of a legacy node? All members know that before they put it on a ring.
+    /// Returns true if this is the record of a legacy node. Because the record itself shows this, every
+    /// member knows it before adding the node to its ring.
     pub fn is_legacy(&self) -> bool {
         self.generation == 0
     }
 
-    /// Is this record larger than `other`, of the same location?
+    /// Returns true if this record wins over `other`, which must be a record of the same location.
     pub fn supersedes(&self, other: &Member) -> bool {
         self.rank() > other.rank()
     }
 
-    /// Does `known` declare the process down that this record calls live or leaving? Then this
-    /// record does not replace `known`, even if it is larger: others have continued without the
-    /// process. A legacy node returns as it is.
+    /// Returns true if `known` says that the process is down, while this record says that the same
+    /// generation is live or leaving. This record must then not replace `known` even if it is larger,
+    /// because the other members have continued without the process. Always returns false for a legacy
+    /// node, which returns without a new generation.
     pub fn was_declared_down(&self, known: &Member) -> bool {
         let is_same = self.generation == known.generation && !self.is_legacy();
         is_same && known.status == Status::Down && self.status != Status::Down
     }
 
-    /// The same record with another status, as a failure detector or a leaving member writes it.
+    /// Returns a copy of this record with a different status.
     pub fn with_status(&self, status: Status) -> Member {
         Member {
             status,
@@ -77,13 +88,14 @@ impl Member {
         }
     }
 
-    /// The record's part of a digest: a 64-bit hash of all its fields, equal on every machine and
-    /// in every version.
+    /// Returns this record's contribution to the membership digest. It is a 64-bit hash of all fields,
+    /// and is the same on every machine and in every release.
     ///
-    /// FNV-1a (offset `cbf29ce484222325`, prime `100000001b3`) over the bytes of the location's
-    /// name, the incarnation (8, little endian), the status (1), the generation (8, little endian)
-    /// and each tag (`NAME=VALUE` and a zero byte, sorted); then the finalizer of splitmix64, because
-    /// the last bytes of FNV change few bits, and related hashes must not cancel out in a sum.
+    /// The hash is FNV-1a (offset `cbf29ce484222325`, prime `100000001b3`) over the location's name,
+    /// the incarnation (8 bytes, little endian), the status (1 byte), the generation (8 bytes, little
+    /// endian) and the sorted tags (each as `NAME=VALUE` and a zero byte). The splitmix64 finalizer is
+    /// then applied, because the last input bytes change only a few bits of an FNV hash, and similar
+    /// hashes must not cancel out in a sum.
     pub fn digest(&self) -> u64 {
         let tags = self.tags.iter().flat_map(|(name, value)| {
             let parts = [name.as_bytes(), b"=", value.as_bytes(), b"\0"];
@@ -103,8 +115,8 @@ impl Member {
         super::rng::mix(sum)
     }
 
-    /// Reads a record from the wire. None if its location or status is missing or invalid, its
-    /// incarnation is negative or smaller than its generation, or it has bad tags.
+    /// Decodes a record from the wire. Returns `None` if the location or status is missing or invalid,
+    /// the incarnation is missing, negative or smaller than the generation, or the tags are invalid.
     pub fn from_wire(wire: &locator::Member) -> Option<Member> {
         let generation = wire.generation.unwrap_or(0);
         let incarnation = wire.incarnation?;
@@ -142,7 +154,7 @@ impl From<&Member> for locator::Member {
 
 impl From<Status> for locator::Status {
     fn from(status: Status) -> locator::Status {
-        // They have the same numbers.
+        // Both enums use the same numbers.
         locator::Status(status as i32)
     }
 }

@@ -1,116 +1,125 @@
-//! Membership: every node knows every member, and all nodes converge to the same members.
+//! The membership protocol, by which every node learns about every member and all nodes converge on the
+//! same list of members.
 //!
-//! The core only decides. Its inputs are the time, the outcomes of calls and the requests that
-//! arrive; its outputs are calls to make and events. A driver owns the sockets, the clock and
-//! the lock (see [`Membership`]). So a test can run a thousand nodes in one thread, from one
-//! seed.
+//! The core of the protocol is a state machine that does no I/O. Its inputs are the time, the outcomes
+//! of calls, and incoming requests. Its outputs are events and calls to make. A driver owns the
+//! sockets, the clock and the lock (see [`Membership`]). A test can therefore run a thousand nodes in
+//! one thread and repeat the run from a random seed.
 //!
 //! # Records
 //!
-//! There is one [`Member`] record for each location. It holds a status and an incarnation,
-//! which only the member itself raises. Two records of one location merge to the larger one,
-//! so the order in which they arrive does not matter. A member writes ALIVE and LEFT about
-//! itself. A node that cannot reach it writes SUSPECT, and a node whose suspect timeout has
-//! expired writes DOWN. A member that receives a larger record about itself than its own
-//! refutes it with a higher incarnation.
+//! A node keeps one [`Member`] record for each location. The record holds a status and an incarnation,
+//! which is a version number that only the member itself raises. When two records of the same location
+//! are merged, the larger record wins, so the order in which records arrive does not matter.
 //!
-//! The **digest** is the sum of the hashes of all live records: equal digests mean equal live
-//! members. The **ring** contains the live members and, for some seconds, those in grace.
+//! A member marks itself ALIVE or LEFT. A node that cannot reach the member marks it SUSPECT, and marks
+//! it DOWN when the suspect timeout expires. If a member receives a record about itself that is larger
+//! than its own record, it *refutes* that record by announcing a higher incarnation.
 //!
-//! # Words for absence
+//! The **digest** is the sum of the hashes of all live members' records. Nodes with equal digests know
+//! the same live members. The **ring** contains the live members, and also DOWN members during their
+//! grace period of a few seconds.
 //!
-//! | word | meaning | other name in interfaces |
+//! # Terms for absent members
+//!
+//! | term | meaning | name in interfaces |
 //! |---|---|---|
-//! | left | The member said itself that it goes. | |
-//! | down | It did not reply, and did not refute the suspicion. It is out of reach, or has ended. | |
-//! | out of reach | It is down, and may be running on the other side of a split. | `silent` |
-//! | ended | There is proof that its process runs no more (`core/failure_detector`). | `exited` |
-//! | gone | It takes no part any more: it has left, is down, or was dropped by the members or an operator. | `gave_up` |
-//! | isolated | Of this node only: it has heard no member for two seconds. | |
-//! | missing | A store that starts again from its disks waits for this member. | |
+//! | left | The member announced that it is leaving. | |
+//! | down | The member did not reply and did not refute the suspicion. It is either out of reach or has exited. | |
+//! | out of reach | The member is down, but may be running on the other side of a network partition. | `silent` |
+//! | exited | There is proof that the member's process is not running (see `core/failure_detector`). | `exited`, `has_ended` |
+//! | gone | The member has left, is down, or was dropped by the other members or by an operator. | `gave_up` |
+//! | isolated | This node has not heard from any member for two seconds. A node only says this about itself. | |
+//! | missing | A store that restarts from disk is waiting for this member. | |
 //!
 //! # How a node joins
 //!
-//! 1. The new node writes itself ALIVE with the current time in milliseconds as incarnation. It
-//!    calls `exchange` on its seeds and requests all records.
-//! 2. The first seed that replies merges the new node's record and returns all its own. The new
-//!    node has the whole ring after one call.
-//! 3. Both have learned a record, so both are *hot*: within 20 ms, and every 100 ms from then
-//!    on, each exchanges its rumors with 2 random members. A node that learns from a request
-//!    becomes hot too, and says so in its reply (rumor mongering with feedback and a counter:
-//!    Demers et al., 1987).
-//! 4. After 3 exchanges in a row from which neither side learned, a node is *cold*.
-//! 5. Anti-entropy repairs what rumors missed: every exchange compares digests. If they differ
-//!    and no rumors explain it, both nodes send each other all records (push-pull).
+//! 1. The new node marks itself ALIVE, with the current time in milliseconds as its incarnation. It
+//!    calls `exchange` on its seeds (the configured peers) and requests all records.
+//! 2. The first seed that replies merges the new node's record and returns all of its own records. The
+//!    new node thus has the whole ring after one call.
+//! 3. Both nodes have learned a record, so both become *hot*. A hot node exchanges its *rumors*
+//!    (recently changed records) with 2 random members, first within 20 ms and then every 100 ms. A
+//!    node that learns something from a request becomes hot too, and says so in its reply. This is
+//!    rumor mongering with feedback and a counter (Demers et al., 1987).
+//! 4. A node becomes *cold* and stops gossiping after 3 consecutive exchanges from which neither side
+//!    learned anything.
+//! 5. Anti-entropy repairs whatever the rumors missed. Every exchange compares digests. If the digests
+//!    differ and no rumor explains the difference, the two nodes send each other all their records (a
+//!    *push-pull*).
 //!
 //! # How a crash is detected
 //!
-//! 1. Each node probes two members a second: its successor in sorted order, and the next one of
-//!    a shuffled round (SWIM: Das, Gupta and Motivala, 2002). So some call fails within a
-//!    second. Either the connection is *refused*: most likely the process has ended. Or there is
-//!    *no reply* for half a second.
-//! 2. The caller sends `ping_req` to three other members, which probe the failed one. One
-//!    success ends the indirect probe, and so does a message from the member itself.
-//! 3. Otherwise the caller writes SUSPECT, which spreads as a rumor. The suspect stays on all
-//!    rings. Of the nodes that learn of the suspicion, eight on average send it to the suspect,
-//!    so that it can refute.
-//! 4. Without a refutation the suspect is DOWN and off the ring after 1 s (refused) or 4 s (no
-//!    reply). DOWN spreads as a rumor too. A node with a bad local health score waits up to four
-//!    times as long for a suspect that does not reply (Lifeguard: Dadgar, Phillips and Currey,
+//! 1. Each node probes two members per second: its successor in sorted order, and the next member of a
+//!    shuffled list (SWIM: Das, Gupta and Motivala, 2002). Some call to a crashed member therefore
+//!    fails within a second. Either the connection is *refused*, which most likely means that the
+//!    process has exited, or there is *no reply* for half a second.
+//! 2. The caller sends `ping_req` to three other members, the *helpers*, which probe the failed member.
+//!    This indirect probe succeeds if any helper reaches the member, or if a message from the member
+//!    arrives.
+//! 3. If the indirect probe fails, the caller marks the member SUSPECT, and this spreads as a rumor.
+//!    The suspect stays on all rings. On average, eight of the nodes that learn of the suspicion send
+//!    it to the suspect, so that the suspect can refute it.
+//! 4. Without a refutation, the suspect is marked DOWN and removed from the ring after 1 s (refused) or
+//!    4 s (no reply). This also spreads as a rumor. A node with a bad local health score waits up to
+//!    four times as long for a suspect that does not reply (Lifeguard: Dadgar, Phillips and Currey,
 //!    2018).
-//! 5. A DOWN record is kept for a day as a tombstone, and the location is called now and then.
-//!    If the member runs after all, for example behind a healed network partition, that call
-//!    carries the DOWN record to it, and it refutes. No record of the same generation replaces
-//!    DOWN, neither ALIVE nor LEFT: the member returns with a new one, even if only to leave.
+//! 5. The DOWN record is kept for a day as a tombstone, and the location is called occasionally. If the
+//!    member is still running, for example after a network partition has healed, that call delivers the
+//!    DOWN record and the member refutes it. No ALIVE or LEFT record of the same generation can replace
+//!    a DOWN record. The member must return with a new generation, even if it only wants to leave.
 //!
-//! If a helper reaches the member in step 2, only the link to it is cut
-//! ([`cut_links`](Membership::cut_links)): the layer above calls it by way of the helper, and it is
-//! probed every second.
+//! If a helper reaches the member in step 2, only the direct link to the member is cut (see
+//! [`cut_links`](Membership::cut_links)). The service then calls the member through the helper, and the
+//! node probes the direct link every second.
 //!
-//! The driver reports failed calls of the layer above
-//! ([`report_unreachable`](Membership::report_unreachable)). The member is then probed at once
-//! with shorter timeouts: steps 1 to 4 take some 200 ms if the connection is refused.
+//! The driver also reports failed calls of the service that runs on the node (see
+//! [`report_unreachable`](Membership::report_unreachable)). The member is then probed immediately and
+//! with shorter timeouts. If the connection is refused, steps 1 to 4 take about 200 ms.
 //!
-//! # Grace: how a healed partition keeps its members
+//! # The grace period after a network partition
 //!
-//! When two halves of a network meet again, each has the members of the other as DOWN. If these
-//! records took effect at once, nearly all members would leave the rings for a moment. So a
-//! member that changes from ALIVE to DOWN here without being SUSPECT in between stays on the ring
-//! for 4 s of *grace*. One that was SUSPECT for less than 1 s stays until that second is over. A
-//! refutation takes less time.
+//! When the two sides of a partition meet again, each side has the other side's members marked DOWN. If
+//! these records took effect immediately, nearly all members would briefly drop off the rings. A member
+//! that changes directly from ALIVE to DOWN at a node therefore stays on that node's ring for a *grace
+//! period* of 4 s. A member that has been SUSPECT for less than 1 s stays until that second is over.
+//! Both periods are long enough for a refutation.
 //!
 //! # Pauses of the node's own process
 //!
-//! After a process was stopped or starved, the timeouts of all its calls expire at once. The
-//! core notices that a tick is late. It then ignores the calls that got no reply during the
-//! pause, extends all suspect timeouts by the lost time, and gossips, to learn whether it was
-//! suspected itself.
+//! After a process has been suspended or starved of CPU time, all its calls time out at once. The state
+//! machine detects such a pause because a tick arrives late. It ignores the calls that got no reply
+//! during the pause, and extends all suspect timeouts by the lost time. It also starts to gossip, to
+//! learn whether other nodes suspect it.
 //!
 //! # Limits
 //!
-//! - 5,000 live members, 4,000 tombstones, 10,000 records in one gossip, 16 calls in flight.
-//!   Live members over the limit are rejected, with one event per minute and sender; the
-//!   oldest tombstones are dropped.
-//! - The times of nodes may differ, and may be set back, by hours. A node whose time is a day behind
-//!   rejects the records of the others, with an event. So the driver passes the network's time.
-//! - 4 KiB of tags at a member. All records must fit a message: some 4,000 with so many tags.
-//! - There is no authentication here: records of any node that can connect are merged.
-//! - A group of nodes cannot find the others if every node that it ever knew is gone for good.
-//! - The crash of one of two hosts looks like a partition, and each side of a partition sees
-//!   the others as crashed. All sides continue, and merge when they meet.
+//! - A node holds at most 5,000 live members and 4,000 tombstones. It rejects further live members, and
+//!   reports this once per minute and sender. If there are too many tombstones, it drops the oldest.
+//! - A gossip message has at most 10,000 records, and a node has at most 16 calls in flight.
+//! - The times of nodes may differ by hours, and may be set back by hours. A node whose time is a day
+//!   behind rejects the records of other nodes and reports an event. To avoid this, the driver passes
+//!   the cluster time rather than the wall-clock time.
+//! - A member has at most 4 KiB of tags. All records must fit into one message, which allows about
+//!   4,000 members if all of them use that much.
+//! - This module does no authentication. It merges the records of any node that can connect.
+//! - A group of nodes cannot find the rest of the cluster if every other node that it ever knew is gone
+//!   for good.
+//! - A crash and a network partition look the same: each side of a partition sees the other members as
+//!   crashed. All sides keep running, and they merge when they meet again.
 //!
 //! # Map
 //!
 //! | file | content |
 //! |---|---|
 //! | `core` | [`Membership`]: the state of one node, and its construction |
-//! | `core/inputs`, `core/queries` | what the driver calls; what can be read |
+//! | `core/inputs`, `core/queries` | the inputs that the driver passes in, and the read-only queries |
 //! | `core/schedule` | when a node gossips, probes and reconnects |
 //! | `core/calls` | how calls are made, and what an `exchange` contains |
-//! | `core/merge`, `core/apply` | how received records are merged; what a changed record causes |
-//! | `core/failure_detector` | from a failed call to SUSPECT and DOWN |
-//! | `core/legacy` | nodes without `exchange` |
-//! | `member`, `tags`, `table`, `gossip` | the record and its tags; all records of a node; the message |
+//! | `core/merge`, `core/apply` | merging received records, and acting on a changed record |
+//! | `core/failure_detector` | how failed calls lead to SUSPECT and DOWN |
+//! | `core/legacy` | legacy nodes, which do not know `exchange` |
+//! | `member`, `tags`, `table`, `gossip` | the member record, its tags, the table of all records, and the gossip message |
 //! | `action`, `event`, `core/reports` | the outputs: calls to make, and events |
 //! | `config` | all constants, with their units and reasons |
 //! | `core/timers`, `rng` | data structures |

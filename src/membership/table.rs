@@ -1,15 +1,15 @@
-//! `MemberTable`: all records of a node, one for each location.
+//! `MemberTable` holds all member records of a node, one for each location.
 //!
-//! A merge keeps the larger of two records, so tables that have merged the same records are equal,
-//! in whatever order (see [`Member::supersedes`]). The digest is a running sum: a change costs two
-//! hashes in a table of any size.
+//! A merge keeps the larger of two records (see [`Member::supersedes`]), so tables that have merged the
+//! same records in any order are equal. The digest is kept as a running sum, so a change costs two
+//! hashes regardless of the table's size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::member::Member;
 use crate::location::Location;
 
-/// The records of live members and of those that are gone.
+/// The records of live members, and the tombstones of members that are down or have left.
 #[derive(Debug, Clone, Default)]
 pub struct MemberTable {
     records: BTreeMap<Location, Member>,
@@ -22,7 +22,7 @@ pub struct MemberTable {
 /// The result of merging a record into a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Merge {
-    /// The record is in the table now. It replaced this one.
+    /// The record was stored. The value is the record that it replaced, if any.
     Applied(Option<Member>),
     /// The table had the same record.
     Unchanged,
@@ -73,7 +73,7 @@ impl MemberTable {
         &self.legacy
     }
 
-    /// The number of live members that are no legacy nodes.
+    /// Returns the number of live members that are not legacy nodes.
     pub fn ours(&self) -> usize {
         self.live - self.legacy.len()
     }
@@ -83,7 +83,7 @@ impl MemberTable {
         self.records.len() - self.live
     }
 
-    /// Stores a record and returns the one that it replaces.
+    /// Stores a record and returns the record that it replaces.
     fn insert(&mut self, member: Member) -> Option<Member> {
         if member.status.is_live() {
             self.live += 1;
@@ -100,7 +100,7 @@ impl MemberTable {
         before
     }
 
-    /// Takes a record that is no longer in the table out of the counts.
+    /// Subtracts a removed or replaced record from the counts and the digest.
     fn uncount(&mut self, member: &Member) {
         if member.status.is_live() {
             self.live -= 1;

@@ -1,26 +1,28 @@
-//! `Tags`: what its operator says about a member: a small map of text to text.
+//! [`Tags`] are the labels that an operator gives a member, as a small map from names to values.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The tag that a store reads: copies of a key go to distinct zones.
+/// The name of the tag that holds a member's zone. A store places the replicas of a key in different
+/// zones.
 pub const ZONE: &str = "zone";
 
-/// The most bytes of all names and values of a member.
+/// The maximum total size of a member's tag names and values, in bytes.
 pub const MAX_TAGS: usize = 4096;
 
-/// The tags of a member: by default none. A process never changes its own. Clones share them.
+/// The tags of a member, which are empty by default. A process never changes its tags. Clones share the
+/// map.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tags(Arc<BTreeMap<String, String>>);
 
 impl Tags {
-    /// These tags, each a value by its name.
+    /// Creates tags from a map of names to values.
     ///
     /// # Errors
-    /// A name is empty or has a `=`; there are control characters; they have more than [`MAX_TAGS`]
-    /// bytes.
+    /// Fails if a name is empty or contains `=`, if a name or value contains control characters, or if
+    /// the total size exceeds [`MAX_TAGS`] bytes.
     pub fn new(tags: BTreeMap<String, String>) -> Result<Tags, String> {
         for (name, value) in &tags {
             if name.is_empty() || name.contains('=') {
@@ -46,10 +48,11 @@ impl Tags {
         Ok(Tags(Arc::new(tags)))
     }
 
-    /// Tags written as `NAME=VALUE`.
+    /// Parses tags that are written as `NAME=VALUE`.
     ///
     /// # Errors
-    /// As for [`new`](Tags::new), or one has no `=`, or there are two of a name.
+    /// Fails if a tag has no `=`, if a name is given twice, or for the same reasons as
+    /// [`new`](Tags::new).
     pub fn parse(texts: &[String]) -> Result<Tags, String> {
         let mut tags = BTreeMap::new();
         for text in texts {
@@ -63,7 +66,7 @@ impl Tags {
         Tags::new(tags)
     }
 
-    /// Where the member stands, if it says so: an empty zone is none.
+    /// Returns the member's zone, or `None` if the zone tag is missing or empty.
     pub fn zone(&self) -> Option<&str> {
         let zone = self.get(ZONE).map(String::as_str);
         zone.filter(|zone| !zone.is_empty())
@@ -79,7 +82,7 @@ impl Deref for Tags {
 }
 
 impl fmt::Display for Tags {
-    /// `NAME=VALUE, NAME=VALUE`. Nothing if there are none.
+    /// Formats the tags as `NAME=VALUE, NAME=VALUE`. Writes nothing if there are no tags.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tags = self.iter().map(|(name, value)| format!("{name}={value}"));
         f.write_str(&tags.collect::<Vec<_>>().join(", "))

@@ -1,4 +1,4 @@
-//! `Activity`: what a node has done and seen so far, for those who look at it.
+//! `Activity` holds a node's counters and recent events, for status pages and metrics.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,37 +10,37 @@ use super::history::History;
 use crate::locator::{Event, Gossip};
 use crate::sys::unix_time;
 
-/// Events that are shown to people.
+/// The number of recent events that [`Node::recent_events`] returns.
 const SHOWN_EVENTS: usize = 50;
 
-/// What a node counts since it started.
+/// The counters that a node keeps from the time it starts.
 #[derive(Debug, Clone, Copy)]
 pub enum Count {
-    /// Rounds of gossip that it began.
+    /// Gossip rounds that the node has started.
     Rounds,
-    /// Messages of gossip that it sent.
+    /// Gossip messages that the node has sent.
     SentMessages,
-    /// Their bytes, without the few around each.
+    /// Bytes of gossip that the node has sent, not counting the few bytes of each message's header.
     SentBytes,
-    /// Messages of gossip that it received.
+    /// Gossip messages that the node has received.
     ReceivedMessages,
-    /// Their bytes.
+    /// Bytes of gossip that the node has received.
     ReceivedBytes,
-    /// Members that it suspected.
+    /// Times that the node has suspected another member.
     Suspicions,
-    /// Suspicions of itself that it refuted.
+    /// Times that the node has refuted a suspicion about itself.
     Refutations,
 }
 
-/// What a node has done so far. Shared by threads.
+/// A node's counters and event history, shared between threads.
 pub(super) struct Activity {
-    /// What it has logged about members.
+    /// The membership events that the node has logged.
     pub history: History,
     counts: [AtomicU64; Count::Refutations as usize + 1],
 }
 
 impl Activity {
-    /// Nothing yet. `started` is the time of the start, in milliseconds since 1970.
+    /// Creates an empty record. `started` is the node's start time in milliseconds since 1970.
     pub fn new(started: i64) -> Activity {
         Activity {
             history: History::new(started),
@@ -63,10 +63,10 @@ impl Activity {
     }
 }
 
-/// The bytes of a message, which may be large and is not built once more.
+/// Returns the encoded size of a message without allocating it, because it may be large.
 fn size(gossip: &Gossip) -> u64 {
     let mut counted = Counted(0);
-    // It takes all bytes.
+    // Writing to `Counted` cannot fail.
     let _ = gossip.write_to_out_protocol(&mut TBinaryOutputProtocol::new(&mut counted, true));
     counted.0
 }
@@ -86,30 +86,31 @@ impl Write for Counted {
 }
 
 impl Node {
-    /// The last 50 events that were logged, oldest first: when, in milliseconds since 1970, and
-    /// the line. Never blocks for long.
+    /// Returns the last 50 logged events, oldest first. Each event consists of its time in milliseconds
+    /// since 1970 and its log line. Blocks only briefly.
     pub fn recent_events(&self) -> Vec<(i64, String)> {
         let events = self.shared.activity.history.recent(SHOWN_EVENTS);
         let shown = |event: Event| (event.at.unwrap_or(0), event.text.unwrap_or_default());
         events.into_iter().map(shown).collect()
     }
 
-    /// How often that has happened so far. Never blocks.
+    /// Returns the current value of a counter. Never blocks.
     pub fn count(&self, count: Count) -> u64 {
         self.shared.activity.counts[count as usize].load(Relaxed)
     }
 
-    /// The time by this host's clock, in milliseconds since 1970.
+    /// Returns this host's wall-clock time in milliseconds since 1970.
     pub(crate) fn unix_millis(&self) -> i64 {
         unix_time().as_millis() as i64
     }
 
-    /// Has the node begun to join a network, or to start one? Before that nobody knows it.
+    /// Returns true once the node has begun to join or start a cluster. Until then no other node knows
+    /// it.
     pub(crate) fn has_started(&self) -> bool {
         self.shared.state.lock().has_started
     }
 
-    /// Has the node joined its network, or started it?
+    /// Returns true once the node has joined a cluster or started a new one.
     pub fn has_joined(&self) -> bool {
         self.shared.state.lock().has_joined
     }

@@ -1,4 +1,4 @@
-//! Single calls to other nodes, and what a failed one says about its peer.
+//! Makes single calls to other nodes, and decides what a failed call says about the peer.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::rpc::tunnel;
 /// How long one attempt to check a peer may take.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A client of a peer.
+/// A Thrift client for calling a peer.
 pub(super) type Peer = LocatorSyncClient<Input, Output>;
 
 impl Node {
@@ -35,9 +35,11 @@ impl Node {
             .call_with_timeouts(timeouts, LocatorSyncClient::new, peer, body)
     }
 
-    /// What a failed call says about the peer. A connection that was closed is no refusal: a server
-    /// that is short of threads closes connections, and may still answer others. Where proof is
-    /// required, a refusal without it is no reply.
+    /// Classifies a failed call for the failure detector.
+    ///
+    /// A closed connection does not count as a refusal, because a server that is short of threads
+    /// closes connections but may still answer other callers. If the node requires proof that a process
+    /// has exited, a refused connection without such proof counts as a missing reply.
     pub(super) fn failure_of(&self, peer: &Location, error: &Error) -> Failure {
         let shared = &self.shared;
         let is_believed =
@@ -49,34 +51,36 @@ impl Node {
         }
     }
 
-    /// What the peer knows, and through which peer it joins if it has not joined yet.
+    /// Fetches the peer's member records. If the peer has not joined yet, the result also names the
+    /// node that it is joining through.
     pub(super) fn state_of(&self, peer: &Location) -> Result<Gossip, Error> {
         let gossip = self.call(CHECK_TIMEOUT, peer, |peer| peer.members())?;
         Gossip::try_from(gossip).map_err(Error::NoPeer)
     }
 
-    /// Reports a failed call to `location`, which is then probed at once. Does not block.
+    /// Reports that a call to `location` has failed, so that the node probes that member immediately.
+    /// Does not block.
     pub fn report_unreachable(&self, location: &Location, error: &Error) {
         let failure = self.failure_of(location, error);
         self.decide(|membership, now| membership.report_unreachable(now, location, failure));
     }
 
-    /// The name of the network of the node at `location`, if that replies and knows it.
+    /// Asks the node at `location` for its cluster name. Returns `None` if it does not reply with one.
     pub(crate) fn network_of(&self, location: &Location) -> Option<String> {
         let timeout = config::CALL_TIMEOUT;
         let gossip = self.call(timeout, location, |peer| peer.members()).ok()?;
         gossip.network
     }
 
-    /// Does `location` reply to this node now? Blocks for the time of an indirect probe.
+    /// Returns true if `location` replies to a ping. Blocks for up to the timeout of an indirect probe.
     pub(crate) fn ping(&self, location: &Location) -> bool {
         let timeout = config::PING_REQ_TIMEOUT;
         self.call(timeout, location, |peer| peer.ping()).is_ok()
     }
 
-    /// Connects to a member for a caller whose own link to it is cut, and makes a tunnel of the
-    /// connection that this thread serves. False if that is not possible. Blocks for the time of
-    /// an indirect probe, and for that of a TLS handshake.
+    /// Opens a tunnel for a caller that cannot reach a member directly. Connects to the member and
+    /// links the new connection to the connection that this thread is serving. Returns false if that is
+    /// not possible. Blocks for up to the timeout of an indirect probe, plus a TLS handshake.
     pub(crate) fn open_tunnel(&self, location: &Location) -> bool {
         let timeouts = Timeouts {
             connect: config::PING_REQ_TIMEOUT,

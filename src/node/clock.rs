@@ -1,49 +1,56 @@
-//! `Clock`: the network's time as one node keeps it. Pure; `time` makes the calls.
+//! `Clock` is one node's view of the cluster time. This file only computes, and `time.rs` makes the
+//! calls.
 //!
-//! Incarnations, versions and times of expiry are compared between nodes, and a wall clock may be
-//! wrong by years. So a network has a time of its own. It starts as the wall clock of the first
-//! node, and every node carries it on by its monotonic clock: a step of a wall clock changes nothing.
+//! Nodes compare incarnations, versions and expiry times with each other, but a wall clock may be wrong
+//! by years. A cluster therefore keeps its own time. The cluster time starts as the wall-clock time of
+//! the first node, and every node advances it with its monotonic clock, so setting a wall clock has no
+//! effect.
 //!
-//! * A node that joins takes the time of its peer.
-//! * Only wall clocks know for how long a whole network was off. Nodes that return from their disks
-//!   take the earliest of their estimates, but no time that one of them has seen pass. A time that is
-//!   too early lets values live longer; one that is too late would delete them.
-//! * Running nodes follow the median of a few members, because monotonic clocks drift.
+//! * A joining node adopts the time of its peer.
+//! * After the whole cluster was stopped, only the wall clocks can tell how much time has passed. Nodes
+//!   that restart from disk use the earliest of their estimates, but never go back before a time that
+//!   one of them has already seen. The earliest estimate is the safe choice: a time that is too early
+//!   only lets values live longer, while a time that is too late would delete them.
+//! * Running nodes follow the median time of a few members, because monotonic clocks drift.
 //!
-//! The network's time need not be the date. Clients are told dates by the median of wall clocks.
+//! The cluster time may differ from the real date. Dates that are reported to clients are based on the
+//! median of the wall clocks.
 
 use std::ops::RangeInclusive;
 
 use crate::locator::{NetworkTime, TimeSource};
 use crate::plural::counted;
 
-/// The members that are asked in one comparison. With the node itself, two of five may be wrong.
+/// The number of members that are asked in one comparison. Together with this node there are five
+/// clocks, so the median tolerates two wrong clocks.
 pub(super) const SAMPLE: usize = 4;
 
-/// Times that differ by less count as equal, in milliseconds.
+/// Cluster times that differ by less than this many milliseconds count as equal.
 const TOLERANCE: i64 = 50;
 
-/// The same for dates. Larger, so that a date of expiry stays the same from read to read.
+/// Dates that differ by less than this many milliseconds count as equal. The tolerance is large so that
+/// a reported expiry date stays the same from one read to the next.
 pub(super) const DATE_TOLERANCE: i64 = 1_000;
 
-/// The times that a clock can be set to. 0 is the generation of legacy nodes, and the year 2200
-/// leaves room in versions for 48 years more.
+/// The times that a clock can be set to. 0 is excluded because it is the generation of legacy nodes.
+/// The upper limit is the year 2200, which leaves room in a version number for 48 more years.
 const TIMES: RangeInclusive<i64> = 1..=7_258_118_400_000;
 
-/// A node's clock. Its numbers are the milliseconds that this process adds to its monotonic clock.
+/// A node's clock. Each number is an offset in milliseconds that this process adds to its monotonic
+/// clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Clock {
     pub source: TimeSource,
-    /// For the network's time.
+    /// The offset of the cluster time.
     pub time: i64,
-    /// For the earliest time that it can be.
+    /// The offset of the lower bound for the cluster time.
     pub earliest: i64,
-    /// For the date.
+    /// The offset of the date that is reported to clients.
     pub date: i64,
 }
 
 impl Clock {
-    /// The clock of a process that starts at this date.
+    /// Creates the clock of a process that starts at this date.
     pub fn new(date: i64) -> Clock {
         Clock {
             source: TimeSource::HOST,
@@ -53,8 +60,8 @@ impl Clock {
         }
     }
 
-    /// The clock of a node that has seen the time `last` pass, when its wall clock was `skew` ahead
-    /// of the network's time.
+    /// Returns the clock of a node that restarts from disk. `last` is the last cluster time that the
+    /// node saved, and `skew` is how far its wall clock was ahead of the cluster time at that point.
     pub fn resumed(self, last: i64, skew: i64, monotonic: i64) -> Clock {
         let earliest = bounded(last) + 1 - monotonic;
         Clock {
@@ -65,8 +72,11 @@ impl Clock {
         }
     }
 
-    /// The clock of a peer that replied during this `call`, by the monotonic clock. Of the times
-    /// that it may have, this is the nearest to this node's. None if the reply is impossible.
+    /// Converts a peer's reply into a clock, or returns `None` if the reply is invalid.
+    ///
+    /// `call` is the start and end of the call by the monotonic clock. The peer read its clock at an
+    /// unknown moment in between, so a range of offsets is possible. The offset closest to this node's
+    /// is used.
     pub fn of_peer(&self, reply: &NetworkTime, call: RangeInclusive<i64>) -> Option<Clock> {
         let nearest = |own: i64, told: i64| own.clamp(told - call.end(), told - call.start());
         let sources = TimeSource::HOST..=TimeSource::NETWORK;
@@ -79,7 +89,8 @@ impl Clock {
         })
     }
 
-    /// This clock after it was compared with that of a peer, if it has not the network's time yet.
+    /// Returns this clock adjusted to a peer's clock. Used while this node does not have the cluster
+    /// time yet.
     pub fn joined(self, peer: Clock) -> Clock {
         let earliest = self.earliest.max(peer.earliest);
         let (time, date) = match (self.source, peer.source) {
@@ -96,8 +107,9 @@ impl Clock {
         }
     }
 
-    /// This clock after it was compared with those of running members. `wall` is the offset of this
-    /// host's wall clock. Of two in the middle, the earlier time counts, and the date nearer to it.
+    /// Returns this clock adjusted to the median of its own and the running `members`' clocks. `wall`
+    /// is the offset of this host's wall clock. With an even number of clocks there are two middle
+    /// values: the earlier time is used, and the date that is closer to that time.
     pub fn corrected(self, wall: i64, members: &[Clock]) -> Clock {
         let middle = |own: i64, of: fn(&Clock) -> i64| {
             let mut all: Vec<i64> = members.iter().map(of).chain([own]).collect();
@@ -110,7 +122,7 @@ impl Clock {
         self.set(time, date)
     }
 
-    /// How far the date is ahead of the network's time.
+    /// Returns how far the date is ahead of the cluster time, in milliseconds.
     pub fn skew(&self) -> i64 {
         unless_near(0, self.date - self.time, DATE_TOLERANCE)
     }
@@ -124,7 +136,7 @@ impl Clock {
     }
 }
 
-/// `new`, or `old` if that is as good.
+/// Returns `new`, unless it is within `tolerance` of `old`, in which case `old` is kept.
 pub(super) fn unless_near(old: i64, new: i64, tolerance: i64) -> i64 {
     if (new - old).abs() < tolerance {
         old
@@ -137,7 +149,7 @@ fn bounded(time: i64) -> i64 {
     time.clamp(*TIMES.start(), *TIMES.end())
 }
 
-/// The difference of two clocks in words: `2 days ahead of`, `1 hour behind`.
+/// Describes the difference between two clocks in words, such as `2 days ahead of` or `1 hour behind`.
 pub(super) fn difference(millis: i64) -> String {
     let units = [
         ("year", 31_557_600),

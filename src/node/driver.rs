@@ -1,4 +1,4 @@
-//! The driver: gives the membership the time and makes the calls that it asks for.
+//! The driver passes the time to the membership state machine and makes the calls that it asks for.
 
 use std::io;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::locator::{self, TLocatorSyncClient};
 use crate::membership::{Action, Event, Gossip, Outcome, Reply, Request, config};
 use crate::sys::thread;
 
-/// After so long without contact a node compares clocks before it serves again: a machine that has
-/// slept may not know for how long.
+/// After this long without contact, a node compares clocks before it serves again, because a machine
+/// that was suspended may not know how much time has passed.
 const LONG_SILENCE: Duration = Duration::from_secs(60);
 
 impl Node {
-    /// Starts the node's own threads. Of the events before that, only ring changes are delivered.
+    /// Starts the node's background threads. Events that happened earlier are discarded, except ring
+    /// changes.
     pub(super) fn start(&self, on_change: impl Fn(&[Event]) + Send + 'static) -> io::Result<()> {
         let is_change = Event::is_ring_change;
         let mut state = self.shared.state.lock();
@@ -40,8 +41,8 @@ impl Node {
         Ok(())
     }
 
-    /// Ends the node's own threads and waits for them. The server can still reply from what
-    /// is known.
+    /// Stops the node's background threads and waits for them. The server can still answer calls from
+    /// the last known state.
     pub(crate) fn stop(&self) {
         self.shared.state.lock().stopped = true;
         self.shared.changed.notify_all();
@@ -55,7 +56,8 @@ impl Node {
         }
     }
 
-    /// The driver's thread: wakes when the membership asks for it, until the node stops.
+    /// Runs the driver thread until the node stops. The thread sleeps until the membership needs its
+    /// next tick.
     fn drive(&self) {
         let shared = &self.shared;
         let mut state = shared.state.lock();
@@ -115,8 +117,9 @@ impl Node {
         self.dispatch(more);
     }
 
-    /// Makes one call. None if this process lacks the resources, or the request is of a former
-    /// generation of this node. Neither says anything about the peer.
+    /// Makes one call. Returns `None` if this process lacks the resources for the call, or if the
+    /// request was built for an earlier generation of this node. Neither case says anything about the
+    /// peer's health.
     fn perform(&self, action: &Action) -> Option<Outcome> {
         let peer = &action.peer;
         let timeout = config::CALL_TIMEOUT;

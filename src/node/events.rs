@@ -1,4 +1,4 @@
-//! `PendingEvents`: membership events on their way to the log and the handler.
+//! `PendingEvents` queues membership events until they are logged and passed to the handler.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -6,20 +6,21 @@ use std::mem;
 use super::Node;
 use crate::membership::Event;
 
-/// Events kept before some are dropped.
+/// The queue length above which events are dropped.
 const MAX_EVENTS: usize = 20_000;
 
-/// What has happened since the event thread last looked.
+/// The events that the event thread has not taken yet.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct PendingEvents {
-    /// In order.
+    /// The events, oldest first.
     pub events: Vec<Event>,
-    /// Events that were dropped.
+    /// The number of events that were dropped because the queue was full.
     pub dropped: usize,
 }
 
 impl PendingEvents {
-    /// Adds events. Of too many, keeps the last ring change of each location. Never blocks.
+    /// Adds events without blocking. If the queue overflows, only the last ring change of each location
+    /// is kept.
     pub fn add(&mut self, events: Vec<Event>) {
         self.events.extend(events);
         let count = self.events.len();
@@ -35,7 +36,7 @@ impl PendingEvents {
 }
 
 impl Node {
-    /// Blocks until something has happened. None when the node has stopped.
+    /// Blocks until there are events, and returns them. Returns `None` once the node has stopped.
     pub(super) fn next_events(&self) -> Option<PendingEvents> {
         let mut state = self.shared.state.lock();
         while !state.stopped && state.events == PendingEvents::default() {

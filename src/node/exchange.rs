@@ -1,4 +1,4 @@
-//! Exchanges of records that the driver has not asked for: those of callers, and those of the store.
+//! Handles exchanges of member records that peers or the store start, rather than the driver.
 
 use super::Node;
 use crate::error::Error;
@@ -7,10 +7,11 @@ use crate::locator::{self, TLocatorSyncClient};
 use crate::membership::{Gossip, config};
 
 impl Node {
-    /// Replies to an `exchange`. Blocks for one call while this node has not the network's time.
+    /// Replies to an `exchange` call. If this node does not have the cluster time yet, it first asks
+    /// the sender for it, which blocks for one call.
     ///
     /// # Errors
-    /// The gossip is malformed, or that call fails.
+    /// Fails if the gossip is malformed or the request for the time fails.
     pub(crate) fn on_exchange(&self, gossip: locator::Gossip) -> thrift::Result<locator::Gossip> {
         let activity = &self.shared.activity;
         activity.add_received(&gossip);
@@ -22,11 +23,11 @@ impl Node {
         Ok(reply)
     }
 
-    /// Exchanges all records with `location`, and waits until the ring accounts for them.
-    /// Returns whether it does. Blocks for three timeouts of a call at most.
+    /// Exchanges all member records with `location`, and waits until the ring reflects them. Returns
+    /// false if the ring was not updated in time. Blocks for at most three call timeouts.
     ///
     /// # Errors
-    /// See [`Error`]; it names the location.
+    /// Returns an [`Error`] that names the location if a call fails.
     pub(crate) fn push_pull(&self, location: &Location) -> Result<bool, Error> {
         self.take_time(location)?;
         let gossip = self.full_state();
@@ -37,7 +38,7 @@ impl Node {
         Ok(self.wait_until_published(timeout))
     }
 
-    /// All records, as `members` returns them.
+    /// Returns all member records, as the reply to `members`.
     pub(crate) fn full_state(&self) -> locator::Gossip {
         let state = self.shared.state.lock();
         let (gossip, joins) = (state.membership.full_state(), state.joins.clone());

@@ -1,9 +1,10 @@
-//! `History`: the last events of a node, for those who follow its network.
+//! `History` keeps a node's recent membership events for clients that follow the cluster.
 //!
-//! Events are numbered. Who names the last one that it knows gets those after it, or waits for the
-//! next. Only the newest are kept, and it is told if some that it asks for are gone: then
-//! [`Node::members`] says how things are now. The numbers of a process start at the time of its
-//! start, so that those of the process before it are smaller than all that it keeps.
+//! Events have sequence numbers. A caller passes the number of the last event that it knows, and either
+//! gets the later events or waits for the next event. Only the newest events are kept. If some
+//! requested events have been dropped, the reply says so, and the caller can get the current state from
+//! [`Node::members`]. The first number of a process is derived from its start time, so its numbers are
+//! larger than all numbers of the previous process.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::sys::{Condvar, Instant, Mutex, wait_while};
 /// Events kept before the oldest is dropped.
 const MAX_EVENTS: usize = 1_000;
 
-/// Callers that wait at the same time. Each takes a thread of the server.
+/// The maximum number of callers that wait at the same time. Each of them occupies a server thread.
 const MAX_WAITING: usize = 256;
 
 /// The longest wait.
@@ -30,7 +31,7 @@ pub(super) struct History {
 }
 
 struct Kept {
-    /// In order; their numbers follow each other.
+    /// The events, oldest first, with consecutive numbers.
     events: VecDeque<Event>,
     /// The number of the last event.
     last: i64,
@@ -39,7 +40,7 @@ struct Kept {
 }
 
 impl History {
-    /// No events yet. `started` is the time of the start, in milliseconds since 1970.
+    /// Creates an empty history. `started` is the node's start time in milliseconds since 1970.
     pub fn new(started: i64) -> History {
         History {
             kept: Mutex::new(Kept {
@@ -52,7 +53,7 @@ impl History {
         }
     }
 
-    /// Adds an event, gives it its number, and wakes those that wait.
+    /// Numbers an event, adds it, and wakes all waiting callers.
     pub fn add(&self, event: Event) {
         let mut kept = self.kept.lock();
         kept.last += 1;
@@ -64,7 +65,7 @@ impl History {
         self.added.notify_all();
     }
 
-    /// The last events, oldest first.
+    /// Returns the last `count` events, oldest first.
     pub fn recent(&self, count: usize) -> Vec<Event> {
         let kept = self.kept.lock();
         let skipped = kept.events.len().saturating_sub(count);
@@ -99,7 +100,7 @@ impl History {
         ))
     }
 
-    /// Ends every wait, now and later.
+    /// Wakes all waiting callers, and makes later callers return without waiting.
     pub fn stop(&self) {
         self.kept.lock().is_stopped = true;
         self.added.notify_all();
@@ -107,10 +108,12 @@ impl History {
 }
 
 impl Node {
-    /// What this node has seen of its network after the event of that number, oldest first. 0: all
-    /// that it keeps, which are the last 1,000 events. Negative: nothing, but the number of the last
-    /// one. If there is nothing, waits for it, for `timeout` and 30 s at most, or until the node
-    /// stops. None if 256 callers wait already.
+    /// Returns the membership events whose sequence numbers are greater than `after`, oldest first.
+    ///
+    /// The node keeps its latest 1,000 events. Pass 0 to get all of them, or a negative number to get
+    /// only the sequence number of the latest event. If there is no new event, this method waits until
+    /// one happens, `timeout` passes (30 s at most), or the node stops. Returns `None` if 256 callers
+    /// are already waiting.
     pub fn events(&self, after: i64, timeout: Duration) -> Option<Events> {
         self.shared.activity.history.after(after, timeout)
     }

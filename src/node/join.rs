@@ -1,7 +1,7 @@
-//! Joining a network, and leaving it.
+//! Joins a cluster and leaves it.
 //!
-//! A node serves calls before it looks for a peer, so two nodes that start at the same
-//! moment find each other.
+//! A node starts to serve calls before it looks for a peer, so two nodes that start at the same moment
+//! find each other.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,42 +21,44 @@ use crate::membership::{Event, Gossip, Status};
 use crate::plural::counted;
 use crate::sys::{Instant, random_bits, thread};
 
-/// How long a peer that refuses connections is retried: it may be just starting.
+/// How long to retry a peer that refuses connections, since it may still be starting.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a peer is retried that does not reply, or whose name does not resolve: containers get their
-/// names when they start. Also how long the join itself may then take: hundreds of nodes may start on one
-/// host.
+/// How long to retry a peer that does not reply or whose name does not resolve. A container only gets
+/// its name when it starts. The join itself may then take this long again, because hundreds of nodes
+/// may be starting on one host.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node without a peer waits to be called: members call a location that is down every two
-/// seconds.
+/// How long a node without a peer waits to be contacted by its former cluster. Members call the
+/// location of a down member every two seconds.
 const CALLER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// How many nodes that wait for each other are asked for whom they wait.
+/// The maximum number of nodes to follow when checking whether nodes wait for each other in a circle.
 const MAX_CIRCLE: usize = 16;
 
-/// After this time the log says for what peer a node waits.
+/// After waiting this long for a peer, the node logs why it is waiting.
 const SAY_AFTER: Duration = Duration::from_millis(500);
 
 /// The pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The pause before the names of peers that a returning node looks for are looked up again.
+/// The pause between attempts to resolve the peer names of a node that returns to its cluster.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long [`Node::leave`] waits until others are notified.
+/// How long [`Node::leave`] waits for the other members to be notified.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Joins the network of one of `peers`, or of a peer found on this host, or starts a new
-    /// network. From then on passes changes to `on_change`. Returns whether it started a network.
-    /// `may_join` has the last word on the peer.
+    /// Joins the cluster of one of `peers`, joins a peer found on this host, or starts a new cluster.
+    /// Returns true if the node started a cluster. `may_join` can reject the chosen peer. After the
+    /// join, ring changes are passed to `on_change`.
     ///
-    /// The server must be running. Blocks for 25 seconds at most, and a second for each peer.
+    /// The server must already be running. Blocks for at most 25 seconds, plus one second for each
+    /// peer.
     ///
     /// # Errors
-    /// No peer can be reached, or one belongs to another kind of network; no thread can be started.
+    /// Fails if no peer can be reached, a peer belongs to a different cluster, or a thread cannot be
+    /// started.
     pub(crate) fn join_network(
         &self,
         service_type: &str,
@@ -95,13 +97,14 @@ impl Node {
         Ok(false)
     }
 
-    /// This node may have been a member at its location: it waits to be called before it starts a
-    /// network.
+    /// Makes the node wait to be contacted before it starts a new cluster, because an earlier process
+    /// at this location may have been a member of an existing cluster.
     pub(crate) fn expect_callers(&self) {
         self.shared.state.lock().expects_callers = true;
     }
 
-    /// A member that knows this location from a former process, if one is expected and calls in time.
+    /// If callers are expected, waits for a member that knew an earlier process at this location.
+    /// Returns that member, or `None` if no member calls in time.
     fn wait_for_caller(&self) -> Result<Option<Location>, Error> {
         let state = self.shared.state.lock();
         if !state.expects_callers || state.is_returning {
@@ -138,7 +141,8 @@ impl Node {
         (state.joins, state.has_joined) = (None, true);
     }
 
-    /// The peer to join, if there is one, by its IP address. It is ready to be joined.
+    /// Returns a peer that is ready to be joined, identified by its IP address, or `None` if there is
+    /// no peer.
     fn choose_peer(
         &self,
         service_type: &str,
@@ -160,9 +164,12 @@ impl Node {
         self.wait_for_peer(service_type, peers)
     }
 
-    /// Waits until one of the peers replies and has joined a network itself, and checks that it
-    /// serves the same type. Of nodes that wait for each other the first one by location founds the
-    /// network: then there is no peer, and neither if the only one is this node.
+    /// Waits until one of the peers replies and has itself joined a cluster, and checks that it has the
+    /// same service type.
+    ///
+    /// Returns `None` if this node should start the cluster. That is the case if its only peer is
+    /// itself, or if several nodes are waiting for each other and this node has the smallest location
+    /// among them.
     fn wait_for_peer(
         &self,
         service_type: &str,
@@ -171,7 +178,8 @@ impl Node {
         let began = Instant::now();
         let mut has_said = false;
         loop {
-            // Again each time: names may resolve only when their hosts have started.
+            // Resolve the names in every round, because a name may only resolve once its host has
+            // started.
             let (mut others, unresolved) = resolve(peers);
             others.retain(|peer| !self.is_own(peer));
             if others.is_empty() && unresolved.is_none() {
@@ -219,7 +227,8 @@ impl Node {
         }
     }
 
-    /// Tells nodes that ask for which peer this one waits, unless they were told of one.
+    /// Records which peer this node is waiting for, so that other nodes can see it. A peer that is
+    /// already recorded is kept.
     fn announce_wait(&self, peer: &Location) {
         let mut state = self.shared.state.lock();
         if state.joins.as_ref() == Some(self.location()) {
@@ -227,9 +236,12 @@ impl Node {
         }
     }
 
-    /// Opens the circle, so that a node which comes later finds none. Is this node the first of it still?
-    /// Of two that claim at once, one sees the claim of the other: in the circle, or among its `others`,
-    /// because circles change while nodes start.
+    /// Claims the right to start the cluster, and returns true if the claim holds.
+    ///
+    /// The node first marks itself as not waiting for a peer. This breaks the circle of waiting nodes,
+    /// so a node that checks later does not find one. It then checks that it is still the first node of
+    /// the circle. If two nodes claim at the same time, at least one sees the other's claim. The
+    /// `others` are checked as well as the circle, because circles change while nodes are starting.
     fn claim_founding(&self, peer: &Location, others: &[Location]) -> bool {
         self.shared.state.lock().joins = Some(self.location().clone());
         let is_waiting = |other: Gossip| other.joins.is_some_and(|next| next != other.sender);
@@ -238,8 +250,8 @@ impl Node {
         self.state_of(peer).is_ok_and(is_first) && states.all(is_waiting)
     }
 
-    /// Does a peer that waits for another one wait for this node in the end, and is this the first
-    /// by location of all that wait?
+    /// Follows the chain of waiting nodes from the sender of `gossip`. Returns true if the chain leads
+    /// back to this node and this node has the smallest location in it.
     fn is_first_of_circle(&self, mut gossip: Gossip) -> bool {
         for _ in 0..MAX_CIRCLE {
             match gossip.joins {
@@ -256,8 +268,9 @@ impl Node {
         false
     }
 
-    /// Checks that the peer serves the same type, belongs to a network that this node can join, and
-    /// advertises an address at which it can be reached. Returns its state; a legacy node has none.
+    /// Checks that the peer has the same service type, belongs to a cluster that this node can join,
+    /// and advertises a reachable address. Returns the peer's member records, or `None` for a legacy
+    /// node.
     fn check_peer(&self, service_type: &str, peer: &Location) -> Result<Option<Gossip>, Error> {
         let found = self.call(CHECK_TIMEOUT, peer, |peer| peer.service_type())?;
         if found != service_type {
@@ -282,18 +295,18 @@ impl Node {
         Ok(Some(gossip))
     }
 
-    /// Is this the node's own location, or the same port of a loopback address?
+    /// Returns true if `other` is this node's location, or a loopback address with this node's port.
     fn is_own(&self, other: &Location) -> bool {
         let own = self.location();
         let is_own_host = is_loopback(other) || other.address() == own.address();
         is_own_host && other.port() == own.port()
     }
 
-    /// Calls these peers until they are members. Resolves host names, which may block. A thread goes on
-    /// with those that do not resolve yet, until the node is to stop.
+    /// Adds seeds, which the node keeps calling until they are members. May block while host names are
+    /// resolved. A background thread retries names that do not resolve yet, until the node shuts down.
     ///
     /// # Errors
-    /// That thread cannot be started.
+    /// Fails if the background thread cannot be started.
     pub(crate) fn add_seeds(&self, mut peers: Vec<Location>) -> io::Result<()> {
         let node = self.clone();
         let mut add_resolved = move || {
@@ -334,9 +347,10 @@ impl Node {
         Ok(())
     }
 
-    /// Leaves the network: notifies members, and returns when they know or cannot be reached.
+    /// Leaves the cluster. Notifies the other members, and returns when they know or cannot be reached.
     ///
-    /// The node continues to serve calls, but is off the ring. Blocks for two seconds at most.
+    /// Afterwards the node is off the ring but continues to serve calls. Blocks for at most two
+    /// seconds.
     pub fn leave(&self) {
         let actions = self.decide(|membership, now| membership.leave(now));
         self.dispatch(actions);
@@ -349,7 +363,8 @@ impl Node {
     }
 }
 
-/// The peers whose names resolve, by their IP addresses, and why one of the others does not.
+/// Resolves the peers to IP addresses. Also returns the error for one peer that did not resolve, if
+/// any.
 fn resolve(peers: &[Location]) -> (Vec<Location>, Option<Error>) {
     let (mut resolved, mut failure) = (Vec::new(), None);
     for peer in peers {

@@ -1,13 +1,14 @@
-//! `LocalPeers`: which members run on this host, and which of their processes have ended.
+//! `LocalPeers` tracks which members run on this host and whether their processes have exited.
 //!
-//! A refused connection does not tell whether a process has ended (see `membership`'s
-//! `failure_detector`). The kernel of its host does. Each node has a Unix socket that is named after
-//! its location, and connects a socket to that of each member. Such names are known in one network
-//! namespace only, so this finds the members that run here, and none behind a proxy or a tunnel. When
-//! a process ends, the kernel closes its socket, and sending to it fails. No packet is sent, so no
-//! firewall is asked.
+//! A refused connection does not prove that a process has exited (see
+//! `membership/core/failure_detector.rs`), but the kernel of its host can prove it. Each node binds an
+//! abstract Unix socket that is named after its location, and connects to the socket of every other
+//! member. These names are only visible within one network namespace, so this finds the members that
+//! really run here, and no member behind a proxy or a tunnel. When a process exits, the kernel closes
+//! its socket, and sending to the socket fails. No network packet is involved, so a firewall cannot
+//! interfere.
 //!
-//! Only Linux has Unix sockets whose names are no files. Elsewhere nothing is known.
+//! Only Linux has abstract Unix sockets. On other systems this file detects nothing.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -21,15 +22,15 @@ use crate::sys::Mutex;
 
 /// What one node knows of the processes on its host.
 pub(super) struct LocalPeers {
-    /// Never read. It is open as long as this node exists.
+    /// The socket that other nodes connect to. It is never read, and stays open while this node exists.
     _own: Option<UnixDatagram>,
-    /// The members, each with the generation of its process and, if that runs here, a socket
-    /// connected to it. Held briefly.
+    /// For each member, its generation and, if it runs on this host, a socket connected to its process.
+    /// The lock is held only briefly.
     peers: Mutex<BTreeMap<Location, (i64, Option<UnixDatagram>)>>,
 }
 
 impl LocalPeers {
-    /// Those of the node at `me`, which knows no member yet.
+    /// Creates the tracker for the node at `me`, which knows no members yet.
     pub fn new(me: &Location) -> LocalPeers {
         LocalPeers {
             _own: name_of(me)
@@ -39,8 +40,8 @@ impl LocalPeers {
         }
     }
 
-    /// Connects to new processes among the members, given by location and generation, and forgets
-    /// those that are none any more.
+    /// Connects to the processes of new members, and forgets processes that are not members any more.
+    /// `members` maps each location to its generation.
     pub fn update(&self, members: &BTreeMap<Location, i64>) {
         let mut peers = self.peers.lock();
         peers.retain(|location, (generation, _)| members.get(location) == Some(generation));
@@ -52,11 +53,12 @@ impl LocalPeers {
         }
     }
 
-    /// The generation of the process of that member, if it ran on this host and has ended.
+    /// Returns the generation of the member's process if that process ran on this host and has exited.
     pub fn ended(&self, location: &Location) -> Option<i64> {
         let peers = self.peers.lock();
         let (generation, socket) = peers.get(location)?;
-        // Nobody reads this. When some are waiting, the next one fails in another way.
+        // The peer never reads these datagrams. Once its queue is full, sending fails with a different
+        // error, which does not count as an exit.
         let failure = socket.as_ref()?.send(&[]).err()?.kind();
         let is_closed = [ErrorKind::ConnectionRefused, ErrorKind::NotConnected].contains(&failure);
         is_closed.then_some(*generation)
@@ -68,7 +70,8 @@ fn connect(location: &Location) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&name_of(location)?)?;
     socket.set_nonblocking(true)?;
-    // Other users of this host can take the name of a member on another one.
+    // Any user of this host could bind the socket name of a remote member, so check that the member's
+    // address really belongs to this host.
     let address: IpAddr = location.address().parse().map_err(io::Error::other)?;
     UdpSocket::bind((address, 0))?;
     Ok(socket)
@@ -97,7 +100,7 @@ mod tests {
         let _fake = LocalPeers::new(&far);
         let members = |generation| [(peer.clone(), generation), (far.clone(), 1)].into();
         own.update(&members(1));
-        // More than wait for a reader.
+        // Send more datagrams than the receiver's queue can hold.
         (0..1_000).for_each(|_| assert_eq!(own.ended(&peer), None));
         drop(first);
         (0..2).for_each(|_| assert_eq!(own.ended(&peer), Some(1)));

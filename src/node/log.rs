@@ -1,4 +1,4 @@
-//! What a node logs about its network, in the original's words.
+//! Logs membership events, using the wording of the original Python program where it has one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::locator::{self, EventKind as Kind};
 use crate::membership::{Event, EventKind, Member, Membership};
 use crate::plural::counted;
 
-/// Pauses that are shorter are usual where the machine is busy.
+/// Shorter pauses are normal on a busy machine, and are only logged at debug level.
 const WORTH_A_WARNING: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Logs every known member, and when it was last heard.
+    /// Logs every known member and when this node last heard from it.
     pub fn debug(&self) {
         let ring = self.ring();
         let shares: HashMap<&Location, f64> = ring.shares().into_iter().collect();
@@ -51,8 +51,8 @@ impl Node {
         }
     }
 
-    /// Logs events, keeps them for those who follow, and passes ring changes to the handler, until
-    /// the node stops.
+    /// Runs the event thread until the node stops. It logs each event, adds it to the history, and
+    /// passes ring changes to the handler.
     pub(super) fn deliver_events(&self, on_change: impl Fn(&[Event])) {
         let mut ring = self.ring();
         while let Some(pending) = self.next_events() {
@@ -103,7 +103,8 @@ impl Node {
     }
 }
 
-/// When a member was last heard and whether it agreed, to be added to a line.
+/// Returns the end of a member's debug line, which says when this node last heard from the member and
+/// whether their digests agreed.
 fn last_contact(membership: &Membership, location: &Location, now: Duration) -> String {
     let Some(contact) = membership.contact(location) else {
         return String::new();
@@ -116,7 +117,7 @@ fn last_contact(membership: &Membership, location: &Location, now: Duration) -> 
     }
 }
 
-/// The level of an event's line, and its kind for those who follow the events.
+/// Returns the log level of an event and its kind in the Thrift interface.
 fn rank(event: &Event) -> (Level, Kind) {
     match &event.kind {
         EventKind::Added => (Level::Info, Kind::JOINED),
@@ -136,7 +137,7 @@ fn rank(event: &Event) -> (Level, Kind) {
     }
 }
 
-/// The text of an event's line.
+/// Returns the log line for an event.
 fn describe(event: &Event) -> String {
     let at = &event.location;
     match &event.kind {

@@ -1,19 +1,19 @@
-//! `Node`: a member of a network, which knows all members and the ring.
+//! [`Node`] is a member of a cluster. It knows all other members and the hash ring.
 //!
-//! The membership core ([`Membership`]) decides. A node gives
-//! it the time, makes the calls that it asks for, and keeps the ring up to date. Threads:
+//! The membership state machine ([`Membership`]) makes all decisions. The node passes it the time,
+//! makes the calls that it asks for, and keeps the ring up to date. A node uses these threads:
 //!
-//! * the **driver**, one for each node: wakes when the core asks for it and starts callers;
-//! * the **callers**, one for each call in flight: make the call and report its outcome. The
-//!   core limits their number;
-//! * the **event thread**, one for each node: logs what changed, keeps it for those who follow, and
-//!   informs the handler;
-//! * the **timekeeper**, one for each node: compares its time with that of other members;
-//! * the server's **connection threads**, which deliver what other nodes send.
+//! * The **driver** wakes up when the state machine needs a tick, and starts the callers.
+//! * A **caller** makes one call and reports its outcome. There is one caller for each call in flight,
+//!   and the state machine limits their number.
+//! * The **event thread** logs membership changes, adds them to the event history, and informs the
+//!   handler.
+//! * The **timekeeper** compares the node's time with the time of other members.
+//! * The server's **connection threads** deliver the requests of other nodes.
 //!
-//! One lock guards the core. It is held to decide and never during a call, so nodes cannot
-//! deadlock. Requests read the ring, and what belongs to it, from a snapshot that the driver
-//! replaces.
+//! A single lock guards the state machine. It is never held during a call, so nodes cannot deadlock
+//! each other. Requests do not need the lock to read the ring: they read a snapshot that the driver
+//! replaces after each change.
 
 mod activity;
 mod calls;
@@ -43,29 +43,29 @@ use crate::rpc::dialer::Dialer;
 
 pub use self::activity::Count;
 
-/// A member of a network. A cheap handle; clones are the same node.
+/// A member of a cluster. Cloning is cheap, and clones refer to the same node.
 #[derive(Clone)]
 pub struct Node {
     shared: Arc<Shared>,
 }
 
-/// The processes that take part in a network, as one node knows them.
+/// One node's view of the processes that take part in the cluster.
 pub(crate) struct MembershipView {
     /// This node's own record.
     pub own: Member,
     /// The members on the ring, without legacy nodes.
     pub live: Vec<Member>,
-    /// Members that have left. Some of their processes still reply.
+    /// The members that have left. Some of their processes may still be running and replying.
     pub leaving: Vec<Member>,
 }
 
 impl Node {
-    /// Claims a port for a node of the named network. Networks of different names do not
-    /// merge; by convention the name is the service type. Nor do networks of different ids
-    /// ([`BindOptions::network`]).
+    /// Creates a node and binds its port. `network` is the cluster name, which by convention is the
+    /// service type. Clusters never merge if they have different names or different ids (see
+    /// [`BindOptions::network`]).
     ///
     /// # Errors
-    /// [`Error::Bind`]: no port of the options is free.
+    /// Fails if no port can be bound. See [`Endpoint::bind`].
     pub fn bind(options: &BindOptions, network: &str) -> Result<Node, Error> {
         let endpoint = Endpoint::bind(options)?;
         let node = Node {
@@ -77,54 +77,58 @@ impl Node {
         Ok(node)
     }
 
-    /// The claimed port, and the switch that ends the service.
+    /// Returns the node's endpoint, which holds its port and its shutdown flag.
     pub fn endpoint(&self) -> &Endpoint {
         &self.shared.endpoint
     }
 
-    /// Opens connections to other nodes, with this node's identity.
+    /// Returns a dialer that connects to other nodes with this node's TLS identity.
     pub fn dialer(&self) -> &Dialer {
         self.shared.endpoint.dialer()
     }
 
-    /// Where others reach this node.
+    /// Returns the location at which other nodes reach this node.
     pub fn location(&self) -> &Location {
         self.shared.endpoint.location()
     }
 
-    /// Is this node the owner of `key` now? While members come and go, nodes may differ for a moment.
+    /// Returns true if this node currently owns `key`. Nodes may briefly disagree while members join or
+    /// leave.
     pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
         self.ring().owner(key.as_ref()) == Some(self.location())
     }
 
-    /// Those of `keys` that this node owns now, all by the same ring.
+    /// Returns the subset of `keys` that this node currently owns. All keys are checked against the
+    /// same ring.
     pub fn share_of<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<K> {
         let ring = self.ring();
         let is_own = |key: &K| ring.owner(key.as_ref()) == Some(self.location());
         keys.into_iter().filter(is_own).collect()
     }
 
-    /// The records of all members, those that are gone included, sorted by location.
+    /// Returns the records of all members, sorted by location. This includes members that are down or
+    /// have left.
     pub fn members(&self) -> Vec<Member> {
         self.read(|membership| membership.members().cloned().collect())
     }
 
-    /// The name of the node's network: the service type and, behind a slash, its id once it is known.
+    /// Returns the cluster name, which is the service type followed by a slash and the cluster id, once
+    /// the id is known.
     pub(crate) fn network(&self) -> String {
         self.read(|membership| membership.network().to_string())
     }
 
-    /// The node was a member of its network before.
+    /// Records that the node was a member of its cluster before it started.
     pub(crate) fn set_returning(&self) {
         self.shared.state.lock().is_returning = true;
     }
 
-    /// Takes the reason why the node has requested its own end, if it has.
+    /// If the node has requested its own shutdown because of an error, takes and returns that error.
     pub(crate) fn failure(&self) -> Result<(), Error> {
         self.shared.state.lock().failure.take().map_or(Ok(()), Err)
     }
 
-    /// The processes that take part. Blocks for no call.
+    /// Returns the current view of the membership. Makes no remote call.
     pub(crate) fn snapshot(&self) -> MembershipView {
         self.read(|membership| {
             let live = membership
@@ -141,24 +145,24 @@ impl Node {
         })
     }
 
-    /// Is this location known to be down?
+    /// Returns true if the member at this location is down, or if the location is unknown.
     pub(crate) fn is_down(&self, location: &Location) -> bool {
         let status = self.read(|membership| membership.status_of(location));
         status.is_none_or(|status| status == Status::Down)
     }
 
-    /// Is this location a member that is suspected or down?
+    /// Returns true if the member at this location is suspected or down.
     pub(crate) fn is_doubted(&self, location: &Location) -> bool {
         let status = self.read(|membership| membership.status_of(location));
         matches!(status, Some(Status::Suspect | Status::Down))
     }
 
-    /// Is this a legacy node?
+    /// Returns true if the member at this location is a legacy node.
     pub(crate) fn is_legacy(&self, location: &Location) -> bool {
         self.read(|membership| membership.is_legacy(location))
     }
 
-    /// The records of legacy nodes, those that are gone included.
+    /// Returns the records of all legacy nodes, including nodes that are down or have left.
     pub(crate) fn legacy_nodes(&self) -> Vec<Member> {
         self.read(|membership| {
             let legacy = membership.members().filter(|member| member.is_legacy());
@@ -166,44 +170,47 @@ impl Node {
         })
     }
 
-    /// Are there other members, all of them legacy nodes, and no location that may turn out to be
-    /// one of ours?
+    /// Returns true if there are other members, all of them are legacy nodes, and no candidate is
+    /// waiting to be probed that could turn out not to be a legacy node.
     pub(crate) fn has_only_legacy_peers(&self) -> bool {
         self.has_legacy() && self.read(Membership::has_only_legacy_peers)
     }
 
-    /// A node asks to join, or is said to be a member: it is probed, and added once it replies.
+    /// Probes a node that asks to join or that a peer reports as a member, and adds it once it replies.
     pub(crate) fn add(&self, location: Location) {
         self.decide(|membership, now| membership.add(now, location));
     }
 
-    /// A node is said to be gone: it is probed at once.
+    /// Immediately probes a member that a peer reports as gone.
     pub(crate) fn remove(&self, location: Location) {
         self.decide(|membership, now| membership.remove(now, location));
     }
 
-    /// Reports a call to `location` that takes long: the member is probed at once. Does not block.
+    /// Reports that a call to `location` is slow, so that the member is probed immediately. Does not
+    /// block.
     pub(crate) fn report_slow(&self, location: &Location) {
         let failure = Failure::NoReply;
         self.decide(|membership, now| membership.report_unreachable(now, location, failure));
     }
 
-    /// From now on a process has ended only if there is proof. Called where a split stops a store: it
-    /// must not take processes that a firewall separates from it for ended ones.
+    /// Makes the node require proof before it treats a process as exited. A store that stops during a
+    /// network partition needs this, because it must not mistake a process behind a firewall for an
+    /// exited process.
     pub(crate) fn require_proof(&self) {
         if !self.shared.requires_proof.swap(true, Relaxed) {
             self.decide(|membership, _| membership.keep_out_of_reach());
         }
     }
 
-    /// An operator declares a member gone that is down and may be running. False if it is not
-    /// such a member.
+    /// Declares, on an operator's behalf, that a member is gone for good. Returns false unless the
+    /// member is down and may still be running.
     pub(crate) fn declare_gone(&self, location: &Location) -> bool {
         self.decide(|membership, now| membership.declare_gone(now, location))
     }
 
-    /// The members that are down and may be running on the other side of a split: nobody knows
-    /// that their processes have ended. Each with the time for which it has been down.
+    /// Returns the members that are down but not known to have exited, so that they may be running on
+    /// the other side of a network partition. Each member comes with the time for which it has been
+    /// down.
     pub(crate) fn out_of_reach(&self) -> Vec<(Location, Duration)> {
         let now = self.shared.now().monotonic;
         self.read(|membership| {
@@ -214,13 +221,13 @@ impl Node {
         })
     }
 
-    /// The network's time when this node last learned that others had gone on without it while it was
-    /// running. 0 if they never have.
+    /// Returns the cluster time at which this node last learned that the others had declared it down
+    /// while it was running, or 0 if that has never happened.
     pub(crate) fn cut_off_at(&self) -> i64 {
         self.shared.state.lock().cut_off_at
     }
 
-    /// The processes that are down and proven to have ended, each with its generation.
+    /// Returns the location and generation of each down member whose process is proven to have exited.
     pub(crate) fn ended(&self) -> Vec<(Location, i64)> {
         self.read(|membership| {
             let down = membership.members().filter(|it| it.status == Status::Down);
@@ -232,18 +239,20 @@ impl Node {
         })
     }
 
-    /// The members that do not reply to this node, but to others. Never blocks.
+    /// Returns the members that this node cannot reach directly, although other members can. Never
+    /// blocks.
     pub(crate) fn cut_links(&self) -> Vec<Location> {
         self.dialer().detours().keys().cloned().collect()
     }
 
-    /// Reads the membership. Held briefly, never during a call.
+    /// Runs a query on the membership while holding its lock. The query must be short and must make no
+    /// call.
     fn read<T>(&self, query: impl FnOnce(&Membership) -> T) -> T {
         query(&self.shared.state.lock().membership)
     }
 
-    /// Lets the membership decide at the current time, and wakes the driver, which publishes
-    /// what changed.
+    /// Passes an input to the membership at the current time, and wakes the driver to publish any
+    /// changes.
     fn decide<T>(&self, decision: impl FnOnce(&mut Membership, Now) -> T) -> T {
         let mut state = self.shared.state.lock();
         let decided = decision(&mut state.membership, self.shared.now());
@@ -253,8 +262,8 @@ impl Node {
         decided
     }
 
-    /// Waits until the ring accounts for everything that was decided before, for `timeout` at
-    /// most. Returns whether it does.
+    /// Waits for up to `timeout` until the ring reflects all membership changes so far. Returns true if
+    /// it does.
     pub(crate) fn wait_until_published(&self, timeout: Duration) -> bool {
         let mut state = self.shared.state.lock();
         let collected = state.collected;

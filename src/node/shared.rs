@@ -1,4 +1,5 @@
-//! `Shared`: the state of one node that its threads share, and how decisions become the ring.
+//! `Shared` holds the state that a node's threads share, and publishes membership changes as a new
+//! ring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -20,8 +21,9 @@ use crate::sys::{
     ArcSwap, Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time,
 };
 
-/// A node that has heard no other member for this time may have been declared down: it is
-/// isolated. Less than the time that the others need to declare it down.
+/// A node that has not heard from another member for this long is isolated, which means that it may
+/// have been declared down. This time is shorter than the time that the other members need to declare
+/// it down.
 const ISOLATED_AFTER: Duration = Duration::from_secs(2);
 
 /// The state of one node.
@@ -29,10 +31,10 @@ pub(super) struct Shared {
     pub endpoint: Endpoint,
     /// The zero of monotonic time.
     start: Instant,
-    /// The time and the skew of `State::clock`, for requests.
+    /// Copies of the time offset and the skew of `State::clock`, which requests read without the lock.
     pub time_offset: AtomicI64,
     pub date_skew: AtomicI64,
-    /// The membership and what follows from it. Held to decide, never during a call or a log line.
+    /// Guards the membership and the state derived from it. Never held during a call or while logging.
     pub state: Mutex<State>,
     /// Notified when the driver may have to wake earlier, and when the view has changed.
     pub changed: Condvar,
@@ -40,20 +42,21 @@ pub(super) struct Shared {
     pub event_added: Condvar,
     /// Replaced by the driver.
     view: ArcSwap<View>,
-    /// When the last call started that another member answered, in milliseconds since the
-    /// start. Not when the reply arrived: a process that was stopped in between finds old
-    /// replies waiting for it.
+    /// The start time of the latest call that another member answered, in milliseconds since the node
+    /// started. The arrival time of the reply would be misleading, because a process that was paused
+    /// finds old replies waiting when it resumes.
     contact_at: AtomicU64,
-    /// Counts how often this node was isolated and then heard another member again.
+    /// Counts how often this node was isolated and then heard from another member again.
     isolations: AtomicU64,
-    /// This node's own generation. Not part of the view: a node that learns that it was declared
-    /// down must know it before it is in contact again.
+    /// This node's own generation. It is kept outside the view, which is published later, because a
+    /// node that was declared down must see its new generation before it counts as being in contact
+    /// again.
     generation: AtomicI64,
     /// The members on this host. Updated by the driver.
     pub local_peers: LocalPeers,
-    /// Only proof takes a member for ended (see `Node::require_proof`).
+    /// True if a member only counts as exited when there is proof (see `Node::require_proof`).
     pub requires_proof: AtomicBool,
-    /// What happened so far.
+    /// The node's counters and event history.
     pub activity: Activity,
     /// The node's own threads, joined when it stops.
     pub threads: Mutex<Vec<JoinHandle<()>>>,
@@ -63,44 +66,48 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub membership: Membership,
     pub clock: Clock,
-    /// Clocks are to be compared soon.
+    /// True if the timekeeper should compare clocks soon.
     pub doubts_time: bool,
-    /// Members that tell no time, with their generations. They log each call for it as an error.
+    /// The members that do not support `network_time`, with their generations. They are not asked
+    /// again, because they log each such call as an error.
     pub timeless: BTreeMap<Location, i64>,
-    /// A few senders of records that were too far ahead of this node's time.
+    /// A few nodes whose records were rejected for being too far ahead of this node's time.
     pub rejected: BTreeSet<Location>,
-    /// The network's time when this process last continued after a hang.
+    /// The cluster time at which this process last resumed after a long pause.
     pub hung_at: i64,
-    /// The same when it last learned that it was declared down, if that was not for a hang.
+    /// The cluster time at which this node last learned that it was declared down for a reason other
+    /// than a pause.
     pub cut_off_at: i64,
-    /// Why the node cannot take part.
+    /// The error that prevents the node from taking part in the cluster.
     pub failure: Option<Error>,
-    /// The peer through which the node joins, until it has joined. The node itself while it has none:
-    /// it serves calls before it looks for one.
+    /// The peer through which the node is joining, or `None` once it has joined. The node serves calls
+    /// before it has chosen a peer, and during that time this is its own location.
     pub joins: Option<Location>,
-    /// The node has joined its network, or started it.
+    /// True once the node has joined a cluster or started one.
     pub has_joined: bool,
-    /// The node has begun to call others, or to be a network.
+    /// True once the node has begun to join or start a cluster.
     pub has_started: bool,
-    /// The node was a member of its network before, and looks for the other ones.
+    /// True if the node was a member of its cluster before, and is looking for the other members.
     pub is_returning: bool,
-    /// It may have been one without knowing, and waits to be called before it starts a network.
+    /// True if the node may have been a member without remembering it. It then waits to be contacted
+    /// before it starts a new cluster.
     pub expects_callers: bool,
-    /// Events that the view does not account for yet.
+    /// Events that the view does not reflect yet.
     pub new_events: Vec<Event>,
     /// Events for the log and the handler.
     pub events: PendingEvents,
-    /// The number of events so far, and of those for which the view accounts.
+    /// The number of events collected so far, and the number of events that the view reflects.
     pub collected: usize,
     pub published: usize,
     pub stopped: bool,
 }
 
 impl State {
-    /// Keeps what an event means for the timekeeper, and for telling a split from a hang.
+    /// Records what an event means for the timekeeper, and the times that are needed to distinguish a
+    /// network partition from a pause of this process.
     fn note(&mut self, event: &Event, time: i64) {
         match event.kind {
-            // In a larger network one more member does not move the median.
+            // In a larger cluster, one more member does not move the median time.
             EventKind::Added | EventKind::Restarted => {
                 self.doubts_time |= self.membership.size() <= SAMPLE + 1
             }
@@ -120,22 +127,23 @@ impl State {
     }
 }
 
-/// What requests read of the membership, without its lock.
+/// The snapshot of the membership that requests read without taking the lock.
 struct View {
     /// The ring of the live members.
     ring: Arc<HashRing<Location>>,
-    /// Counts the views.
+    /// Increases by one with each new view.
     revision: u64,
-    /// There are legacy nodes among the members.
+    /// True if any member is a legacy node.
     has_legacy: bool,
-    /// This node is the only one of ours on its ring. Legacy nodes do not declare it down.
+    /// True if the ring has at most one member that is not a legacy node, normally this node. It then
+    /// cannot be isolated, because legacy nodes do not declare it down.
     is_alone: bool,
-    /// Members that are down and may be running on the other side of a split.
+    /// The number of members that are down but may be running on the other side of a network partition.
     silent: usize,
 }
 
 impl Shared {
-    /// The state of a node that knows only itself.
+    /// Creates the state of a node that knows only itself.
     pub fn new(endpoint: Endpoint, network: &str, tags: Tags) -> Shared {
         let network: Arc<str> = network.into();
         let start = Instant::now();
@@ -157,7 +165,7 @@ impl Shared {
             ..Config::default()
         };
         let mut membership = Membership::new(location, network, Vec::new(), config, now, seed);
-        // The event that this node is on its own ring is not reported.
+        // Discard the event which says that this node was added to its own ring.
         membership.events();
         Shared {
             endpoint,
@@ -213,9 +221,9 @@ impl Shared {
         state.new_events.extend(events);
     }
 
-    /// Publishes what the collected events have changed: first the view, then the events. Called by
-    /// the driver only, so that rings are computed one after another and never under the lock.
-    /// Returns the lock again.
+    /// Publishes the changes of the collected events. The view is replaced first, and then the events
+    /// are passed on. Only the driver calls this, so rings are computed one at a time even though the
+    /// lock is released during the computation. Returns the reacquired lock.
     pub fn publish<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         while state.membership.take_new_leaver() || !state.new_events.is_empty() {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
@@ -237,7 +245,7 @@ impl Shared {
         state
     }
 
-    /// Replaces the view by that of these `live` members, each with its generation.
+    /// Replaces the view. `live` maps the location of each live member to its generation.
     fn change_view(&self, live: &BTreeMap<Location, i64>, silent: usize) {
         let old = self.view.load();
         let added = live.keys().filter(|member| !old.ring.contains(member));
@@ -250,7 +258,7 @@ impl Shared {
             Arc::new(old.ring.updated(added, &removed))
         };
         if old.is_alone {
-            // Before there was another member, none could be heard.
+            // Time spent alone does not count as isolation, because there was no member to hear from.
             self.contact_at.fetch_max(self.millis(), Release);
         }
         let legacy = live.values().filter(|generation| **generation == 0).count();
@@ -264,7 +272,7 @@ impl Shared {
     }
 
     /// Records that a member has answered a call that started at `began` (see
-    /// [`millis`](Shared::millis)). Called after its reply was merged.
+    /// [`millis`](Shared::millis)). Must be called after the reply has been merged.
     pub fn record_contact(&self, began: u64) {
         if self.is_isolated_at(began) {
             self.isolations.fetch_add(1, Release);
@@ -276,7 +284,7 @@ impl Shared {
         self.silence_at(millis) >= ISOLATED_AFTER
     }
 
-    /// For how long no member had answered at that time.
+    /// Returns how long this node had been without contact at the given time.
     pub fn silence_at(&self, millis: u64) -> Duration {
         Duration::from_millis(millis.saturating_sub(self.contact_at.load(Acquire)))
     }
@@ -286,47 +294,48 @@ impl Shared {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// The current time by the monotonic clock and by the network's.
+    /// Returns the current monotonic time and cluster time.
     pub fn now(&self) -> Now {
         now_since(self.start, self.time_offset.load(Acquire))
     }
 }
 
-/// What can be read without the lock. None of these blocks.
+/// Queries that read the published snapshot. They take no lock and never block.
 impl Node {
-    /// The ring of the live members, as it is now.
+    /// Returns the current ring of live members.
     pub fn ring(&self) -> Arc<HashRing<Location>> {
         self.shared.view.load().ring.clone()
     }
 
-    /// Grows with every change of the membership.
+    /// Returns a number that increases with every change of the membership.
     pub(crate) fn revision(&self) -> u64 {
         self.shared.view.load().revision
     }
 
-    /// This node's own generation. It changes when the node learns that it was declared down.
+    /// Returns this node's generation, which changes when the node learns that it was declared down.
     pub(crate) fn generation(&self) -> i64 {
         self.shared.generation.load(Acquire)
     }
 
-    /// Has this node heard another member recently, or is it alone? Otherwise the others may
-    /// have declared it down.
+    /// Returns true if this node has recently heard from another member, or is alone. Otherwise the
+    /// other members may have declared it down.
     pub(crate) fn has_contact(&self) -> bool {
         let shared = &self.shared;
         shared.view.load().is_alone || !shared.is_isolated_at(shared.millis())
     }
 
-    /// Grows with every isolation of this node, noticed or not.
+    /// Returns how often this node has been isolated, whether or not any request noticed the isolation.
     pub(crate) fn isolations(&self) -> u64 {
         self.shared.isolations.load(Acquire)
     }
 
-    /// How many members are down and may be running on the other side of a split?
+    /// Returns the number of members that are down but may be running on the other side of a network
+    /// partition.
     pub(crate) fn out_of_reach_count(&self) -> usize {
         self.shared.view.load().silent
     }
 
-    /// Are there legacy nodes among the members?
+    /// Returns true if any member is a legacy node.
     pub(crate) fn has_legacy(&self) -> bool {
         self.shared.view.load().has_legacy
     }

@@ -1,7 +1,7 @@
-//! The network's time at this node, and how its [`Clock`] takes it from those of others.
+//! Provides the cluster time at this node, and synchronizes the node's [`Clock`] with other nodes.
 //!
-//! A node that has not the network's time yet asks each peer for it before the two exchange records,
-//! so a wrong time spreads to no running node.
+//! A node that does not have the cluster time yet asks each peer for the time before they exchange
+//! records. This keeps a wrong time from spreading to running nodes.
 
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,27 +17,28 @@ use crate::parallel::parallel_map;
 use crate::sys::{random_bits, unix_time};
 
 impl Node {
-    /// The network's time in milliseconds. Never blocks.
+    /// Returns the cluster time in milliseconds. Never blocks.
     pub(crate) fn time(&self) -> i64 {
         self.shared.now().unix_millis
     }
 
-    /// The date of a time of the network, in milliseconds since 1970. Never blocks.
+    /// Converts a cluster time to a date in milliseconds since 1970. Never blocks.
     pub(crate) fn date_of(&self, time: i64) -> i64 {
         time.saturating_add(self.shared.date_skew.load(Relaxed))
     }
 
-    /// How far this host's wall clock is ahead of the network's time, in milliseconds.
+    /// Returns how far this host's wall clock is ahead of the cluster time, in milliseconds.
     pub(crate) fn host_skew(&self) -> i64 {
         unless_near(0, self.wall() - self.clock().time, DATE_TOLERANCE)
     }
 
-    /// Continues from the `last` time and the [`host_skew`](Node::host_skew) on a disk.
+    /// Restores the clock from the `last` cluster time and the [`host_skew`](Node::host_skew) that were
+    /// saved on disk.
     pub(crate) fn resume_time(&self, last: i64, skew: i64) {
         self.set_clock(|clock| clock.resumed(last, skew, self.monotonic()));
     }
 
-    /// This node's time is the network's from now on: no node that returns later changes it.
+    /// Makes this node's time the cluster time, so that nodes which restart later cannot change it.
     pub(crate) fn establish_time(&self) {
         self.shared.state.lock().clock.source = TimeSource::NETWORK;
     }
@@ -49,7 +50,8 @@ impl Node {
         NetworkTime::new(self.network(), clock.source, time, earliest, date)
     }
 
-    /// Agrees with `peer` on the time, unless this node has the network's. Blocks for one call.
+    /// Synchronizes the time with `peer`, unless this node already has the cluster time. Blocks for one
+    /// call.
     pub(super) fn take_time(&self, peer: &Location) -> Result<(), Error> {
         if self.clock().source != TimeSource::NETWORK
             && let Some(other) = self.clock_of(peer)?
@@ -59,7 +61,8 @@ impl Node {
         Ok(())
     }
 
-    /// Follows the median of a few running members, and returns their clocks. Blocks for one call.
+    /// Adjusts the clock to the median of a few running members, and returns their clocks. Blocks for
+    /// one call.
     pub(super) fn compare_clocks(&self) -> Vec<(Location, Clock)> {
         let ask = |peer: &Location| Some((peer.clone(), self.clock_of(peer).ok()??));
         let replies = parallel_map(&self.sample(), SAMPLE, ask)
@@ -73,7 +76,8 @@ impl Node {
         running
     }
 
-    /// Some random members, and nodes whose records were rejected for their times.
+    /// Picks a few random peers to compare clocks with. The candidates are the members and the nodes
+    /// whose records were rejected because of their timestamps.
     pub(super) fn sample(&self) -> Vec<Location> {
         let mut state = self.shared.state.lock();
         let mut peers = mem::take(&mut state.rejected);
@@ -87,7 +91,8 @@ impl Node {
         Rng::new(random_bits() as u64).sample(peers.into_iter().collect(), SAMPLE)
     }
 
-    /// Asks `peer`. None if it tells no time, or belongs to another network.
+    /// Asks `peer` for its clock. Returns `None` if the peer does not report a time or belongs to
+    /// another cluster.
     pub(super) fn clock_of(&self, peer: &Location) -> Result<Option<Clock>, Error> {
         let generation = self.read(|membership| {
             membership
@@ -102,7 +107,8 @@ impl Node {
         }
         let began = self.monotonic();
         let reply = match self.call(CALL_TIMEOUT, peer, |peer| peer.network_time()) {
-            // Not only an unknown method: a handler in another language may lack what its stubs have.
+            // Accept any remote error, not only "unknown method". A handler in another language may
+            // fail differently when its stubs have a method that it does not implement.
             Err(Error::Remote(..)) => {
                 let (ring, mut state) = (self.ring(), self.shared.state.lock());
                 state.timeless.retain(|member, _| ring.contains(member));
@@ -141,7 +147,7 @@ impl Node {
         self.shared.millis() as i64
     }
 
-    /// What this host's wall clock adds to the monotonic one.
+    /// Returns the offset of this host's wall clock from the monotonic clock.
     pub(super) fn wall(&self) -> i64 {
         unix_time().as_millis() as i64 - self.monotonic()
     }

@@ -1,5 +1,5 @@
-//! The timekeeper: a thread that compares this node's [`Clock`] with those of a few members now and then,
-//! and says when the host's clock is wrong.
+//! The timekeeper thread regularly compares this node's [`Clock`] with the clocks of a few members, and
+//! logs a warning if the host's wall clock is wrong.
 
 use std::mem;
 use std::time::Duration;
@@ -15,21 +15,22 @@ use crate::membership::Member;
 use crate::membership::config::{CALL_TIMEOUT, MAX_CLOCK_SKEW};
 use crate::sys::Instant;
 
-/// The time between two comparisons, in which clocks drift apart by a few milliseconds.
+/// The time between two comparisons. Clocks drift apart by a few milliseconds in this time.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// The time between two looks for a reason to compare earlier.
+/// How often the timekeeper checks whether it should compare clocks ahead of schedule.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A wall clock that is wrong by less is not logged, in milliseconds.
+/// The smallest wall-clock error that is logged, in milliseconds.
 const WORTH_A_WARNING: i64 = 5_000;
 
 impl Node {
-    /// Checks that this node can work with `peer` without having its time: an earlier release tells
-    /// none, and rejects records that are a day ahead of its wall clock.
+    /// Checks that this node can work with a `peer` that does not report its time. Such a peer runs an
+    /// earlier release, which rejects records that are more than a day ahead of its wall clock.
     ///
     /// # Errors
-    /// One rejects the record of the other. The peer's rejection shows after the first exchange.
+    /// Fails if the clocks differ so much that either node rejects the other's record. A rejection by
+    /// the peer can only be detected after the first exchange.
     pub(super) fn check_clock(&self, peer: &Location) -> Result<(), Error> {
         if self.clock().source == TimeSource::NETWORK || !matches!(self.clock_of(peer), Ok(None)) {
             return Ok(());
@@ -37,7 +38,8 @@ impl Node {
         let Ok(known) = self.state_of(peer) else {
             return Ok(());
         };
-        // Its clock has reached the time of its last event, and that of its record.
+        // The time of the peer's last event, or else its own incarnation, is a lower bound for its
+        // clock.
         let events = self.call(CALL_TIMEOUT, peer, |peer| peer.events(0, 0));
         let last = events.ok().and_then(|all| all.events?.pop()?.at);
         let own = known
@@ -71,7 +73,7 @@ impl Node {
         Ok(())
     }
 
-    /// The timekeeper's thread, until the node stops.
+    /// Runs the timekeeper thread until the node stops.
     pub(super) fn keep_time(&self) {
         let (mut compared_at, mut wall, mut logged) = (Instant::now(), self.wall(), 0);
         while let Some(has_doubt) = self.wait_for_check() {
@@ -94,7 +96,8 @@ impl Node {
         }
     }
 
-    /// Pauses. Has something happened that may bear on the time? None when the node has stopped.
+    /// Sleeps until the next check. Returns whether an event calls for an early comparison of clocks,
+    /// or `None` if the node has stopped.
     fn wait_for_check(&self) -> Option<bool> {
         let mut state = self.shared.state.lock();
         let woken = &self.shared.event_added;
@@ -102,7 +105,8 @@ impl Node {
         (!state.stopped).then(|| mem::take(&mut state.doubts_time))
     }
 
-    /// Logs how wrong this host's wall clock is, if that is not what was `logged` last.
+    /// Logs the error of this host's wall clock if it differs noticeably from the error that was last
+    /// `logged`.
     fn log_wall_clock(&self, members: &[(Location, Clock)], logged: &mut i64) {
         let date = self.clock().date;
         let nearest = members

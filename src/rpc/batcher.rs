@@ -1,18 +1,23 @@
-//! `Batcher`: group commit for calls: what many threads send to one peer goes in few calls.
+//! `Batcher` combines the items that many threads send to one peer into a few calls, like a group
+//! commit.
 //!
-//! Each peer has a queue. With no call in flight, the thread that submits an item makes the call at
-//! once; otherwise the item joins the next batch. No timer is involved: the busier a peer, the larger
-//! its batches. While items wait when a call is over, a *sender* makes the calls: a thread that is
-//! started when it is needed and ends when it has had nothing to do for a while. If a call takes long,
-//! for example because the peer waits for a node that hangs, threads that submit items make further
-//! calls at the same time, and another sender follows them.
+//! Each peer has a queue. If no call to the peer is in flight, the thread that submits an item makes
+//! the call immediately. Otherwise the item joins the next batch. No timer is involved, so batches grow
+//! as a peer gets busier.
+//!
+//! If items are waiting when a call finishes, a *sender* thread makes the next calls. A sender is
+//! started on demand, and exits after it has been idle for a while. A call can be slow, for example
+//! because the peer is waiting for a node that hangs. Threads that submit items then make further calls
+//! in parallel, and another sender takes over from them.
 //!
 //! Replies are delivered on the thread that made the call, so a thread that submits an item does not
-//! have to wait for its reply. A queue has at most as many items as there are calls in progress.
+//! have to wait for the reply. The length of a queue is bounded by the number of requests that are in
+//! progress.
 //!
-//! A process may `fork()` as soon as its last reply is delivered. The child makes queues of its own. An
-//! idle sender waits on a channel, not on a condition variable: parking_lot lists waiting threads in one
-//! table for all locks, and the child would inherit an entry without its thread.
+//! A process may `fork()` as soon as its last reply has been delivered, and the child then creates its
+//! own queues. For this reason an idle sender waits on a channel and not on a condition variable.
+//! parking_lot keeps all waiting threads in one global table, and the child would inherit an entry for
+//! a thread that it does not have.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,36 +31,38 @@ use crate::batches::fitting;
 use crate::location::Location;
 use crate::sys::{Instant, Mutex, mpsc, process, thread};
 
-/// While a call takes longer than this, a thread that submits an item makes the next call.
+/// If a call has been in flight for longer than this, a thread that submits an item starts another
+/// call.
 const MAX_WAIT: Duration = Duration::from_millis(20);
 
-/// A larger batch, in bytes, may take long to send. The replies to the one before are delivered first.
+/// A batch of more than this many bytes may take long to send, so the replies to the previous batch are
+/// delivered first.
 const LARGE_BATCH: usize = 16 * 1024;
 
-/// How long a sender waits for work before it ends.
+/// How long a sender waits for work before it exits.
 const MAX_IDLE: Duration = Duration::from_secs(1);
 
-/// What is batched.
+/// An item that can be sent in a batch.
 pub trait Item: Send + 'static {
-    /// What it adds to a batch, in the unit of the batcher's maximum.
+    /// Returns the item's size, in the same unit as the batcher's `max_size`.
     fn size(&self) -> usize;
 
-    /// Can it go in one call with `first`, the batch's first item?
+    /// Returns true if this item can be sent in the same call as `first`, the first item of the batch.
     fn can_join(&self, _first: &Self) -> bool {
         true
     }
 }
 
-/// Makes the call of a batch of at least one item, and returns the replies in order: there may be
-/// fewer. May block as long as a call may take. Calls the last argument when the request is on its way,
-/// if it can: the replies to the batch before are delivered then.
+/// A function that sends a non-empty batch and returns the replies in order. It may return fewer
+/// replies than items, and may block for the duration of a call. If possible, it calls its last
+/// argument once the request has been sent, which delivers the replies to the previous batch.
 type Call<Q, A> = dyn Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync;
 
-/// Gets the reply to an item, or None if its call gave none. Must not block: the next batch may have
-/// to wait.
+/// A callback that receives the reply to an item, or `None` if the call produced no reply. It must not
+/// block, because that could delay the next batch.
 pub type OnReply<A> = Box<dyn FnOnce(Option<A>) + Send>;
 
-/// Batches items `Q`, whose replies are `A`. A cheap handle, shared by threads.
+/// Batches items of type `Q`, whose replies have type `A`. Cloning is cheap, and threads can share it.
 pub struct Batcher<Q, A>(Arc<ArcSwap<Shared<Q, A>>>);
 
 impl<Q, A> Clone for Batcher<Q, A> {
@@ -70,7 +77,7 @@ struct Shared<Q, A> {
     call: Arc<Call<Q, A>>,
     max_wait: Duration,
     max_size: usize,
-    /// The queues of the peers for which there is something to do, or was lately. Held briefly, never
+    /// The queues of the peers that have work or recently had work. The lock is held briefly, and never
     /// during a call.
     queues: Mutex<BTreeMap<Location, Queue<Q, A>>>,
 }
@@ -80,7 +87,7 @@ struct Queue<Q, A> {
     waiting: VecDeque<(Q, OnReply<A>)>,
     /// When the newest call started, if one is in flight or about to be.
     busy_since: Option<Instant>,
-    /// Wakes the sender that waits for work. None while all of them make calls.
+    /// Wakes the sender that is waiting for work. `None` if no sender is idle.
     idle_sender: Option<mpsc::Sender<()>>,
 }
 
@@ -95,8 +102,8 @@ impl<Q, A> Default for Queue<Q, A> {
 }
 
 impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
-    /// A batcher that makes the calls by `call`. A batch has items up to `max_size` in all, or a
-    /// single larger one.
+    /// Creates a batcher that sends batches with `call`. The total size of a batch is at most
+    /// `max_size`, unless the batch consists of a single larger item.
     pub fn new(
         max_size: usize,
         call: impl Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync + 'static,
@@ -118,7 +125,7 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         })))
     }
 
-    /// What the threads of this process share.
+    /// Returns the shared state of the current process, and recreates it after a `fork()`.
     fn shared(&self) -> Guard<Arc<Shared<Q, A>>> {
         let (shared, process) = (self.0.load(), process::id());
         if shared.process == process {
@@ -134,15 +141,15 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         self.0.load()
     }
 
-    /// Sends each item to its peer, and returns the replies in order: None for an item whose call gave
-    /// none. Blocks until all calls are over: for each peer the one in flight, and those that it takes
-    /// to send what waits before.
+    /// Sends each item to its peer, and returns the replies in order. The reply is `None` if the item's
+    /// call produced none. Blocks until all items have been sent and answered, which includes waiting
+    /// for the call in flight and for items that were queued earlier.
     pub fn call(&self, items: Vec<(Location, Q)>) -> Vec<Option<A>> {
         let mut replies: Vec<Option<A>> = items.iter().map(|_| None).collect();
         let (sender, receiver) = mpsc::channel();
         let items = items.into_iter().enumerate().map(|(index, (to, item))| {
             let sender = sender.clone();
-            // The receiver is there until all senders are gone.
+            // Sending cannot fail, because the receiver lives until all senders are dropped.
             let on_reply = move |reply| drop(sender.send((index, reply)));
             (to, item, Box::new(on_reply) as OnReply<A>)
         });
@@ -166,7 +173,7 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         }
     }
 
-    /// Sends each item to its peer. Never blocks, but if no thread can be started.
+    /// Sends each item to its peer in the background. Blocks only if no thread can be started.
     pub fn post(&self, items: Vec<(Location, Q, OnReply<A>)>) {
         let shared = self.shared();
         let idle = shared.enqueue(items);
@@ -174,7 +181,7 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
     }
 }
 
-/// What the items of a call get.
+/// The callbacks of a call's items, each with its reply.
 type Replies<A> = Vec<(OnReply<A>, Option<A>)>;
 
 fn deliver<A>(replies: Option<Replies<A>>) {
@@ -184,8 +191,8 @@ fn deliver<A>(replies: Option<Replies<A>>) {
 }
 
 impl<Q: Item, A: Send + 'static> Shared<Q, A> {
-    /// Puts items into the queues of their peers. Returns the peers whose queues were idle, or held up by
-    /// a call: the caller has to see that the next one is made.
+    /// Adds items to the queues of their peers. Returns the peers whose queues were idle or held up by
+    /// a slow call. The caller must make sure that the next call to each of them is made.
     fn enqueue(&self, items: Vec<(Location, Q, OnReply<A>)>) -> Vec<Location> {
         let now = Instant::now();
         let (mut queues, mut idle) = (self.queues.lock(), Vec::new());
@@ -204,8 +211,9 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         idle
     }
 
-    /// Makes the next call of a busy queue, and delivers the replies to the one before meanwhile. None
-    /// if nothing waits: then the queue is idle, and so is the sender that called this, if one did.
+    /// Makes the next call of a busy queue, and delivers the replies to the previous call while it is
+    /// in flight. Returns `None` if no items are waiting. The queue is then marked idle, and so is the
+    /// calling `sender`, if any.
     fn call_next(
         &self,
         peer: &Location,
@@ -243,8 +251,9 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         replies
     }
 
-    /// Takes the items that wait for a long call, which has failed. They fail with it: another call to
-    /// a peer that hangs would take as long again, and their senders may know a better peer by now.
+    /// Takes the items that were waiting behind a slow call that has failed, so that they fail too.
+    /// Another call to a hanging peer would take just as long, and the submitters may know a better
+    /// peer by now.
     fn take_held_up(&self, peer: &Location) -> Vec<OnReply<A>> {
         let mut queues = self.queues.lock();
         let is_long = |since: Instant| since.elapsed() > self.max_wait;
@@ -255,7 +264,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         waiting.map(|(_, on_reply)| on_reply).collect()
     }
 
-    /// Leaves a busy queue to a sender. Without items the queue becomes idle instead.
+    /// Hands a busy queue over to a sender thread, or marks the queue idle if it is empty.
     fn hand_over(self: &Arc<Self>, peer: &Location) {
         let mut queues = self.queues.lock();
         let Some(queue) = queues.get_mut(peer) else {
@@ -279,7 +288,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         let (shared, to) = (self.clone(), peer.clone());
         let thread = thread::Builder::new().name("sender".into());
         if thread.spawn(move || shared.run_sender(&to)).is_err() {
-            // Then this thread makes the calls.
+            // No thread could be started, so this thread makes the calls.
             self.make_calls(peer, None);
         }
     }
@@ -292,7 +301,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         }
     }
 
-    /// What a sender does.
+    /// Runs a sender thread.
     fn run_sender(&self, peer: &Location) {
         loop {
             let (wake, woken) = mpsc::channel();
@@ -307,7 +316,8 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         }
     }
 
-    /// Takes the idle sender from its queue. False if it has just been woken.
+    /// Unregisters the idle sender so that it can exit. Returns false if it has just been woken and
+    /// must continue.
     fn retire(&self, peer: &Location, woken: &mpsc::Receiver<()>) -> bool {
         let mut queues = self.queues.lock();
         if woken.try_recv().is_ok() {
@@ -322,7 +332,8 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
 }
 
 impl<Q: Item, A> Queue<Q, A> {
-    /// The items of the next call. None if nothing waits: then the queue is idle.
+    /// Takes the items for the next call. If no items are waiting, marks the queue idle and returns
+    /// `None`.
     fn take_batch(&mut self, max_size: usize) -> Option<(Vec<Q>, Vec<OnReply<A>>)> {
         self.busy_since = (!self.waiting.is_empty()).then(Instant::now);
         let (first, _) = self.waiting.front()?;

@@ -1,8 +1,9 @@
-//! `Dialer`: calls to other nodes, one connection for each.
+//! [`Dialer`] calls other nodes, and opens a new connection for each call.
 //!
-//! A legacy node serves one connection to its end before it accepts the next: an idle
-//! connection to it would lock out all others. So `call` connects, calls and closes. Only a
-//! caller that knows its peer keeps connections open ([`Pool`](crate::rpc::pool::Pool)).
+//! A legacy node serves one connection until it is closed before it accepts the next, so an idle
+//! connection to a legacy node would lock out all other callers. For that reason `call` connects, makes
+//! the call and closes the connection. Only a caller that knows its peer is not a legacy node should
+//! keep connections open, with a [`Pool`](crate::rpc::pool::Pool).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,15 +24,15 @@ pub use crate::rpc::message::{Input, Output, limits};
 /// How long a call may block.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeouts {
-    /// For connecting.
+    /// The timeout for connecting.
     pub connect: Duration,
-    /// For sending the request, and again for receiving the complete reply. With TLS, also
-    /// for the handshake.
+    /// The timeout for sending the request. It applies again to receiving the complete reply, and also
+    /// to the TLS handshake.
     pub reply: Duration,
 }
 
 impl Timeouts {
-    /// The timeouts to connect and for the reply, in milliseconds.
+    /// Creates timeouts from values in milliseconds.
     pub const fn of_millis(connect: u64, reply: u64) -> Timeouts {
         Timeouts {
             connect: Duration::from_millis(connect),
@@ -41,20 +42,21 @@ impl Timeouts {
 }
 
 impl Default for Timeouts {
-    /// 1 s to connect and 10 s for the reply: the peer may have to call others first.
+    /// Allows 1 s to connect and 10 s for the reply, because the peer may have to call other nodes
+    /// first.
     fn default() -> Timeouts {
         Timeouts::of_millis(1_000, 10_000)
     }
 }
 
-/// Connects to `location` without TLS, makes the calls of `body` and closes. With TLS use
-/// [`Dialer::call`].
+/// Connects to `location` without TLS, makes the calls in `body`, and closes the connection. For TLS,
+/// use [`Dialer::call`].
 ///
-/// `client` is the constructor of a generated client, for example `StoreSyncClient::new`.
-/// Blocks for [`Timeouts::default`] at most, for each call.
+/// `client` is the constructor of a generated client, for example `StoreSyncClient::new`. Each call
+/// blocks for at most [`Timeouts::default`].
 ///
 /// # Errors
-/// See [`Error`]; it names the location.
+/// Returns an [`Error`] that names the location if connecting or a call fails.
 ///
 /// ```no_run
 /// use thrifty_p2p::locator::{LocatorSyncClient, TLocatorSyncClient};
@@ -73,23 +75,23 @@ pub fn call<C, T>(
     Dialer::default().call(client, location, body)
 }
 
-/// Opens connections: plain by default, over TLS with an identity.
+/// Opens connections to other nodes. They use plain TCP by default, and TLS if the dialer has an
+/// identity.
 ///
-/// A cheap handle. A node has one for the calls of its handler,
-/// [`Node::dialer`](crate::node::Node::dialer).
+/// Cloning is cheap. A handler gets its node's dialer from [`Node::dialer`](crate::node::Node::dialer).
 #[derive(Debug, Clone, Default)]
 pub struct Dialer {
     identity: Option<Identity>,
-    /// Shared by the node, which adds and removes detours, and the pools, which take them.
+    /// Shared between the node, which adds and removes detours, and the pools, which use them.
     detours: Arc<Mutex<Detours>>,
 }
 
-/// The peers that do not reply to this node, because the link to them is cut, each with one to
-/// which they do: new connections of pools reach them by way of that.
+/// Maps each peer that this node cannot reach directly to a member that can reach it. Pools open new
+/// connections to the peer through that member.
 pub(crate) type Detours = BTreeMap<Location, Location>;
 
 impl Dialer {
-    /// A dialer that uses TLS if an identity is given.
+    /// Creates a dialer, which uses TLS if an identity is given.
     pub fn new(identity: Option<Identity>) -> Dialer {
         Dialer {
             identity,
@@ -97,15 +99,15 @@ impl Dialer {
         }
     }
 
-    /// Does it call over TLS, with an identity?
+    /// Returns true if the dialer has an identity and therefore uses TLS.
     pub fn has_identity(&self) -> bool {
         self.identity.is_some()
     }
 
-    /// Connects to `location`, makes the calls of `body` and closes.
+    /// Connects to `location`, makes the calls in `body`, and closes the connection.
     ///
     /// # Errors
-    /// See [`Error`]; it names the location.
+    /// Returns an [`Error`] that names the location if connecting or a call fails.
     pub fn call<C, T>(
         &self,
         client: impl FnOnce(Input, Output) -> C,
@@ -115,10 +117,10 @@ impl Dialer {
         self.call_with_timeouts(Timeouts::default(), client, location, body)
     }
 
-    /// [`Dialer::call`] with other timeouts.
+    /// Works like [`Dialer::call`], but with the given timeouts.
     ///
     /// # Errors
-    /// See [`Error`]; it names the location.
+    /// Returns an [`Error`] that names the location if connecting or a call fails.
     pub fn call_with_timeouts<C, T>(
         &self,
         timeouts: Timeouts,
@@ -130,12 +132,14 @@ impl Dialer {
         body(&mut client).map_err(|e| Error::of_call(location, e))
     }
 
-    /// A client on a connection of its own, for several calls. Blocks for the timeouts at most.
+    /// Opens a connection and returns a client that can make several calls on it. Blocks for at most
+    /// `timeouts`.
     ///
-    /// After any error but an exception of the interface the connection must be closed.
+    /// If a call fails with anything other than an exception that the interface declares, drop the
+    /// client to close the connection.
     ///
     /// # Errors
-    /// See [`Error`]; it names the location.
+    /// Returns an [`Error`] that names the location if connecting fails.
     pub fn connect<C>(
         &self,
         timeouts: Timeouts,
@@ -147,13 +151,14 @@ impl Dialer {
         Ok(client(input, output))
     }
 
-    /// The peers that are reached by way of others. Clones of a dialer share them. To be held
-    /// briefly.
+    /// Locks the map of peers that are reached through other members. Clones of a dialer share the map.
+    /// Hold the lock only briefly.
     pub(crate) fn detours(&self) -> MutexGuard<'_, Detours> {
         self.detours.lock()
     }
 
-    /// [`open`](Dialer::open), by way of another node while the link to `location` is cut.
+    /// Works like [`open`](Dialer::open), but tunnels through another node while the link to `location`
+    /// is cut.
     pub(super) fn open_by_detour(
         &self,
         timeouts: Timeouts,

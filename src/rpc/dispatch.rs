@@ -1,14 +1,15 @@
-//! What the thread of one connection does: read calls, hand each to the fast path or the
-//! generated processor, and decide when to close.
+//! The loop that serves one connection. It reads calls, passes each call to the fast path or the
+//! generated processor, and decides when to close the connection.
 //!
-//! * A **oneway** call is never answered, not even by an exception. The original's stubs
-//!   send oneway calls as ordinary ones, so the server is given the names of the oneway
-//!   methods.
-//! * A **local** method is accepted from this machine only or, under TLS, from every peer.
-//! * After an **application exception** the rest of the call is skipped: generated code does not
-//!   read the arguments of an unknown method, or those after a malformed one. Where the end of
-//!   the call cannot be found, the connection is closed.
-//! * A connection that the server closes is first read for a moment (`linger`).
+//! * A **oneway** call never gets a reply, not even an exception. The stubs of legacy nodes send oneway
+//!   calls as ordinary calls, so the server must be given the names of the oneway methods.
+//! * Without TLS, a **local** method is only accepted from this machine. With TLS it is accepted from
+//!   every peer.
+//! * After an **application exception**, the server skips the rest of the call. This is needed because
+//!   generated code does not read the arguments of an unknown method, or any arguments after a
+//!   malformed one. If the end of the call cannot be found, the server closes the connection.
+//! * Before the server closes a connection, it keeps reading for a moment, so that the peer can still
+//!   receive the last reply (see `linger`).
 
 mod arguments;
 
@@ -30,17 +31,17 @@ use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
 use crate::rpc::tunnel::take_target;
 
-/// Replies to some calls without the generated code. All others go to the generated processor.
+/// Answers selected calls without the generated code. All other calls go to the generated processor.
 pub trait FastPath: Send + Sync {
-    /// Handles the call at the start of `call`, if it is complete and known.
+    /// Handles the call at the start of `call`, if the call is complete and this fast path supports it.
     ///
-    /// Appends the reply to `reply` and returns the call's length in bytes, at least 1.
-    /// Otherwise appends nothing. The bytes after the call belong to later calls. The server
-    /// calls this on the connection's thread with at most 8 KiB of buffered bytes. It may
-    /// block like a handler.
+    /// On success, appends the reply to `reply` and returns the length of the call in bytes, which is
+    /// at least 1. Otherwise returns `None` and appends nothing. Any bytes after the call belong to
+    /// later calls. The server calls this method on the connection's thread with at most 8 KiB of
+    /// buffered bytes. Like a handler, it may block.
     ///
-    /// A call that has to wait can be replied to from another thread: then `defer` gives a
-    /// responder, and nothing is appended to `reply`. It gives none if the connection cannot do that.
+    /// To reply later from another thread, call `defer` to get a [`Responder`], and append nothing to
+    /// `reply`. `defer` returns `None` if the connection does not support deferred replies.
     fn try_handle(
         &self,
         call: &[u8],
@@ -49,21 +50,21 @@ pub trait FastPath: Send + Sync {
     ) -> Option<usize>;
 }
 
-/// What a server knows about its methods, by their names.
+/// Tells a server which methods need special treatment.
 #[derive(Clone, Default)]
 pub struct Methods {
-    /// Methods that are never answered.
+    /// The names of the methods that never get a reply.
     pub oneway: Vec<String>,
-    /// Methods for callers on the same machine, or with a certificate, only.
+    /// The names of the methods that require a caller on the same machine or with a valid certificate.
     pub local: Vec<String>,
-    /// Handles some methods without the processor: none that is oneway or local.
+    /// Handles some methods without the processor. It must not handle oneway or local methods.
     pub fast_path: Option<Arc<dyn FastPath>>,
 }
 
-/// What is spoken on the connections of a server.
+/// The protocol that a server speaks on its connections.
 pub(crate) trait Protocol: Send + Sync + 'static {
-    /// Serves one connection until the peer closes it (then `Ok`), the server stops, or it must
-    /// be closed. Called on the connection's thread; may block.
+    /// Serves one connection. Returns `Ok` when the peer closes it or the server stops, and an error if
+    /// the server must close it. Called on the connection's thread, and may block.
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing>;
 }
 
@@ -90,7 +91,7 @@ impl Protocol for Thrift {
             match input.transport.next_message(idle_timeout) {
                 Ok(true) => (),
                 Ok(false) => break,
-                // It is idle only from the reply on.
+                // The connection is not idle while a deferred reply is outstanding.
                 Err(e) if e.kind() == io::ErrorKind::TimedOut && is_called => continue,
                 Err(e) if e.kind() == io::ErrorKind::TimedOut => {
                     let message = format!("it was idle for {idle_timeout:?}");
@@ -148,7 +149,8 @@ impl Thrift {
         Some(output.flush().map_err(thrift::Error::from))
     }
 
-    /// Hands one call to the processor, or answers that it is refused.
+    /// Passes one call to the processor, or replies with an exception if the caller may not use the
+    /// method.
     fn dispatch(
         &self,
         input: &mut Input,
@@ -157,7 +159,7 @@ impl Thrift {
     ) -> thrift::Result<()> {
         let header = input.read_message_begin()?;
         if header.name.len() > MAX_METHOD_NAME {
-            // It would be repeated in the reply and in the log.
+            // Reject the name here, because it would otherwise be repeated in the reply and the log.
             let length = header.name.len();
             let message = format!("the method name is too long ({length} bytes)");
             return Err(ProtocolError::new(ProtocolErrorKind::InvalidData, message).into());
@@ -188,8 +190,8 @@ fn answer_other_protocol(input: &Input, output: &mut Output) {
     }
 }
 
-/// Decides whether the connection can be used after a call. The application exception in which
-/// the call ended, if it did.
+/// Decides whether the connection can still be used after a call, and returns an error if it must be
+/// closed. Otherwise returns the text of the call's application exception, if there was one.
 fn check_handled<'a>(
     handled: thrift::Result<()>,
     input: &Input,

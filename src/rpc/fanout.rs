@@ -1,8 +1,8 @@
-//! `call_all`: one call to each of several peers at the same time, by one thread.
+//! `call_all` lets one thread call several peers at the same time.
 //!
-//! All calls are sent before the first reply is awaited, so no threads are started. A
-//! generated client sends a call and receives its reply in one method; [`SplitClient`] does the
-//! two separately.
+//! It sends all calls before it waits for the first reply, so it needs no extra threads. A generated
+//! client sends a call and receives the reply in a single method, and [`SplitClient`] separates these
+//! two steps.
 
 use std::io::{self, ErrorKind};
 
@@ -21,9 +21,9 @@ pub type EmptyInput = TBinaryInputProtocol<io::Empty>;
 /// The output of a client that only receives.
 pub type SinkOutput = TBinaryOutputProtocol<io::Sink>;
 
-/// Two generated clients of one connection: the *sender* has an empty input, the *receiver*
-/// an output that discards. Both make every call, so that their sequence numbers agree. The
-/// receiver's arguments do not matter.
+/// Two generated clients that share one connection. The *sender* has an empty input, and the *receiver*
+/// discards its output. Every call is made on both clients, so that their sequence numbers stay in
+/// step. The arguments that are passed to the receiver do not matter.
 pub struct SplitClient<S, R> {
     sender: S,
     receiver: R,
@@ -51,17 +51,17 @@ impl<S, R> SplitClient<S, R> {
         call: impl FnOnce(&mut S) -> thrift::Result<T>,
     ) -> thrift::Result<()> {
         match call(&mut self.sender) {
-            // The call was sent, and the input is empty.
+            // The call was sent, and reading the reply from the empty input failed as expected.
             Err(thrift::Error::Transport(e)) if e.kind == TransportErrorKind::EndOfFile => Ok(()),
             other => other.map(|_| ()),
         }
     }
 
-    /// Receives the reply to the call that was sent. `call` is the same call with any
+    /// Receives the reply to the call that was sent. `call` must call the same method, with any
     /// arguments.
     ///
     /// # Errors
-    /// The call's.
+    /// Returns the error of the call.
     pub fn receive<T>(
         &mut self,
         call: impl FnOnce(&mut R) -> thrift::Result<T>,
@@ -70,13 +70,14 @@ impl<S, R> SplitClient<S, R> {
     }
 }
 
-/// Makes one call to each of `locations` at the same time. `send` sends the call of an index,
-/// `receive` receives its reply, and `done` is called with the index and the result as soon
-/// as it is known.
+/// Makes one call to each of `locations` at the same time. `send` sends the call for an index into
+/// `locations`, and `receive` receives its reply. `done` is called with each index and result as soon
+/// as the result is known.
 ///
-/// Blocks for the pool's timeouts, and the connect timeout once for each location without an
-/// idle connection; those are called last. A reply that has started to arrive is read to its
-/// end before others. Only for methods that may be repeated, as for [`Pool::call`].
+/// Blocks for the pool's timeouts, plus one connect timeout for each location that has no idle
+/// connection. Such locations are called last. Once a reply has started to arrive, it is read
+/// completely before any other reply. As with [`Pool::call`], use this only for methods that are safe
+/// to repeat.
 pub fn call_all<C, T>(
     pool: &Pool<C>,
     locations: &[Location],
@@ -134,8 +135,9 @@ pub fn call_all<C, T>(
 /// A call that was sent: its index, the connection, and when its reply times out.
 type InFlight<C> = (usize, PooledConnection<C>, Instant);
 
-/// Blocks until calls need attention: their replies have started to arrive, or (false) their
-/// deadlines have passed. Returns their positions, the last one first.
+/// Blocks until the reply to some call starts to arrive or a call's deadline passes. Returns the
+/// positions of these calls in descending order, each with true if its reply is readable and false if
+/// it timed out.
 fn poll_ready<C>(in_flight: &[InFlight<C>]) -> Vec<(usize, bool)> {
     let deadlines = in_flight.iter().map(|(_, _, deadline)| *deadline);
     let first = deadlines.min().unwrap_or_else(Instant::now);

@@ -1,4 +1,4 @@
-//! `ServerLimits`: what one server accepts from its peers.
+//! [`ServerLimits`] sets the limits that a server imposes on its peers.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,24 +11,26 @@ pub const MAX_REQUEST: usize = 8 * 1024;
 /// The limits of one server.
 #[derive(Debug, Clone)]
 pub struct ServerLimits {
-    /// Open connections, at least 1. For one more, the longest-idle ones are evicted.
+    /// The maximum number of open connections, which must be at least 1. When another connection
+    /// arrives, the server evicts the connections that have been idle longest.
     pub max_connections: usize,
-    /// Open connections from one address of another host.
+    /// The maximum number of open connections from one remote address.
     pub max_per_address: usize,
-    /// Open connections from one loopback address, which all programs of this host share.
+    /// The maximum number of open connections from one loopback address, which all local clients share.
     pub max_per_loopback: usize,
     /// How long a connection may be idle between calls.
     pub idle_timeout: Duration,
-    /// How long a connection may be idle before its first call, if that is shorter.
+    /// How long a connection may be idle before its first call. Only applies if it is shorter than
+    /// `idle_timeout`.
     pub first_call_timeout: Duration,
     /// How long a TLS handshake may take.
     pub handshake_timeout: Duration,
-    /// How long a message may take to arrive once started, and a reply to be read by the
-    /// peer. Idle times are checked this often.
+    /// How long a message may take to arrive once it has started, and how long the peer may take to
+    /// read a reply. Idle timeouts are also checked at this interval.
     pub message_timeout: Duration,
     /// The largest incoming message, in bytes.
     pub max_message: usize,
-    /// How long a stop waits for calls in progress.
+    /// How long a stopping server waits for calls in progress.
     pub drain_timeout: Duration,
 }
 
@@ -49,7 +51,7 @@ impl Default for ServerLimits {
 }
 
 impl ServerLimits {
-    /// How many connections `address` may have, if that is fewer than all.
+    /// Returns the connection limit for `address`, or `None` if it is not below the overall limit.
     pub(super) fn max_from(&self, address: IpAddr) -> Option<usize> {
         let max = if address.to_canonical().is_loopback() {
             self.max_per_loopback
@@ -67,7 +69,8 @@ impl ServerLimits {
     }
 }
 
-/// What an HTTP server accepts. A browser keeps a few connections open for each page.
+/// Returns the limits for an HTTP server. They allow for browsers, which keep a few connections open
+/// for each page.
 pub fn http_limits() -> ServerLimits {
     ServerLimits {
         max_connections: 1_000,

@@ -1,4 +1,4 @@
-//! The two directions of a connection as messages, with limits on size and time.
+//! Reads and writes the messages of a connection, and limits their size and duration.
 
 pub(super) mod other_protocol;
 
@@ -13,38 +13,41 @@ use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TInputProtoc
 use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 
-/// Bytes of the read buffer: many small messages, or the head of a large one. Longer values
-/// are read directly to their destination.
+/// The size of the read buffer in bytes. It holds many small messages or the start of a large message.
+/// Longer values are read directly into their destination.
 const BUFFER_SIZE: usize = 8 * 1024;
 
-/// A write buffer that grew beyond this for one message is shrunk, in bytes.
+/// After each message, the write buffer is shrunk to at most this many bytes.
 const MAX_KEPT_BUFFER: usize = 64 * 1024;
 
-/// The longest string accepted, in bytes: the longest value and what surrounds it.
+/// The longest accepted string in bytes. It leaves room for the largest value and its metadata.
 pub(crate) const MAX_STRING: usize = 17 * 1024 * 1024;
 
-/// The largest message accepted, in bytes: a longest string, or many that add up to it.
+/// The largest accepted message in bytes. It leaves room for one string of the maximum length, or for
+/// many strings of the same total length.
 pub(crate) const MAX_MESSAGE: usize = MAX_STRING + 1024 * 1024;
 
 /// The most elements accepted in a list.
 pub(crate) const MAX_LIST: usize = 65_536;
 
-/// The most reads of one message. A number is one read, a string two, a field head two. It
-/// bounds memory: an element may have one byte on the wire and fifty in memory. A gossip of
-/// 10,000 records takes 20 reads each; the longest list of pairs takes 790,000.
+/// The maximum number of read operations for one message. A number takes one read, and a string or a
+/// field header takes two. The limit bounds memory use, because an element may take one byte on the
+/// wire and fifty in memory. A gossip message takes 20 reads for each of up to 10,000 records, and the
+/// longest list of key-value pairs takes 790,000 reads.
 const MAX_READS: usize = 1_000_000;
 
-/// The type of a message that is an application exception, its fourth byte.
+/// The message type of an application exception. The type is the fourth byte of a message.
 const EXCEPTION: u8 = 3;
 
-/// The reading protocol of a connection.
+/// The Thrift protocol that reads from a connection.
 pub type Input = TBinaryInputProtocol<MessageReader>;
 
-/// The writing protocol of a connection.
+/// The Thrift protocol that writes to a connection.
 pub type Output = TBinaryOutputProtocol<MessageWriter>;
 
-/// The Thrift crate's limits on the parts of a message. A server limits lists in its `Arguments`
-/// (and `max_list` is None), so that a call with a longer one can be skipped.
+/// Returns the Thrift configuration that limits the length of strings and lists. A server passes `None`
+/// for `max_list` and limits lists in `Arguments` instead, so that it can skip a call whose list is too
+/// long.
 pub fn limits(max_list: Option<usize>) -> TConfiguration {
     TConfiguration::builder()
         .max_string_size(Some(MAX_STRING))
@@ -53,14 +56,14 @@ pub fn limits(max_list: Option<usize>) -> TConfiguration {
         .expect("the limits are consistent")
 }
 
-/// The protocols of a client over a stream, as [`protocols`].
+/// Creates a client's input and output for a stream. See [`protocols`].
 pub(super) fn client_protocols(stream: Stream, message_timeout: Duration) -> (Input, Output) {
     protocols(stream, message_timeout, MAX_MESSAGE, Some(MAX_LIST))
 }
 
-/// The protocols over a stream. An incoming message may have `max_message` bytes, and lists of
-/// `max_list` elements; a message may take `message_timeout` in either direction. The stream's own
-/// timeouts limit each read and write.
+/// Creates the input and output for a stream. An incoming message may have up to `max_message` bytes,
+/// and its lists up to `max_list` elements. A whole message may take `message_timeout` in either
+/// direction, and the stream's own timeouts limit each single read and write.
 pub(super) fn protocols(
     stream: Stream,
     message_timeout: Duration,
@@ -94,14 +97,15 @@ pub(super) fn protocols(
     )
 }
 
-/// The incoming direction: buffered, with limits on each message.
+/// Reads from a connection through a buffer, and enforces the limits on each message.
 pub struct MessageReader {
     reader: BufReader<Stream>,
-    /// A message was sent since the last read: the next byte starts a new message.
+    /// True if a message was sent since the last read, so that the next byte starts a new message.
     sent: Arc<AtomicBool>,
     message_timeout: Duration,
     max_message: usize,
-    /// The socket's own timeout may be shorter than that of a message.
+    /// True on the server side, where the socket's timeout may be shorter than the message timeout and
+    /// reads must be retried.
     is_server: bool,
     /// When the current message must be complete. None between messages.
     deadline: Option<Instant>,
@@ -163,7 +167,7 @@ impl MessageReader {
         loop {
             if self.reader.buffer().is_empty() {
                 self.check_deadline()?;
-                // A caller does not use `next_message`: check a reply's first bytes here.
+                // Clients do not use `next_message`, so check the first bytes of a reply here.
                 if self.bytes_read == 0 {
                     other_protocol::check(self.reader.fill_buf()?)?;
                 }
@@ -196,14 +200,15 @@ impl MessageReader {
         io::Error::new(io::ErrorKind::FileTooLarge, message)
     }
 
-    /// Fills `buffer` with more than is buffered.
+    /// Fills `buffer` when the read buffer does not hold enough bytes.
     #[cold]
     fn read_in_parts(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         // `Take` has the standard loop over `read`.
         self.take(u64::MAX).read_exact(buffer)
     }
 
-    /// Called before each read of the socket. The first one of a message starts its clock.
+    /// Checks the message's deadline before each read from the socket. The first read of a message sets
+    /// the deadline.
     fn check_deadline(&mut self) -> io::Result<()> {
         let now = Instant::now();
         if self.sent.swap(false, Relaxed) {
@@ -231,7 +236,8 @@ impl Read for MessageReader {
         read.and_then(|read| self.count(read).map(|()| read))
     }
 
-    /// Most reads are a number that is buffered already. Inlined, they copy it without a call.
+    /// Most reads fetch a number that is already buffered. Inlining lets them copy it without a
+    /// function call.
     #[inline(always)]
     fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         let Some(bytes) = self.reader.buffer().get(..buffer.len()) else {
@@ -243,7 +249,7 @@ impl Read for MessageReader {
     }
 }
 
-/// The outgoing direction: a message is collected and sent when it is flushed.
+/// Writes to a connection. It collects a message in memory and sends it on `flush`.
 pub struct MessageWriter {
     stream: Stream,
     sent: Arc<AtomicBool>,
@@ -253,12 +259,13 @@ pub struct MessageWriter {
     suppressed: bool,
     /// The text of the last message, if it was an application exception.
     exception: Option<String>,
-    /// The last message was a reply that throws an exception of the interface.
+    /// True if the last message was a reply with an exception that the interface declares.
     is_refusal: bool,
 }
 
 impl MessageWriter {
-    /// Discards the following messages (the reply to a oneway call), or sends them.
+    /// Sets whether the following messages are discarded, which is needed for the reply to a oneway
+    /// call.
     pub(crate) fn suppress_reply(&mut self, suppressed: bool) {
         self.suppressed = suppressed;
         self.exception = None;
@@ -276,7 +283,7 @@ impl MessageWriter {
         self.exception.as_deref()
     }
 
-    /// Was the last message a reply that throws an exception of the interface?
+    /// Returns true if the last message was a reply with an exception that the interface declares.
     pub(crate) fn is_refusal(&self) -> bool {
         self.is_refusal
     }
@@ -302,13 +309,15 @@ impl Write for MessageWriter {
         };
         self.message.clear();
         self.message.shrink_to(MAX_KEPT_BUFFER);
-        // The rest of a call that ended in an exception is still to be skipped.
+        // After an exception the incoming message is not finished, because the rest of the call must
+        // still be skipped.
         self.sent.store(self.exception.is_none(), Relaxed);
         written
     }
 }
 
-/// Is this a reply whose first field is not the result, which has the id 0?
+/// Returns `Some(true)` if the message is a reply with a declared exception. In such a reply the first
+/// field is not the result, whose field id is 0.
 fn throws(message: &[u8]) -> Option<bool> {
     let (_, rest) = crate::rpc::method_times::split_string(message.get(4..)?)?;
     Some(message[3] == 2 && rest.get(4) != Some(&0) && rest.get(5..7)? != [0, 0])

@@ -1,8 +1,9 @@
-//! `MethodTimes`: how often each method was called, how long that took, and how often it failed.
+//! Counts how often each method was called, how long the calls took, and how often they failed.
 //!
-//! A call takes no lock: it finds its method in a shared map, and counts in atomics. Names come
-//! from clients: only one that was called without an application exception gets counters of its
-//! own, and at most 64 do. All others count as `other`.
+//! Recording a call takes no lock, because the counters are atomics in a shared map. Method names come
+//! from clients, so their number must be limited. A method only gets its own counters once it has been
+//! called without an application exception, and at most 64 methods do. All other calls are counted as
+//! `other`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +19,14 @@ const MAX_METHODS: usize = 64;
 /// The name of all other methods.
 const OTHER: &str = "other";
 
-/// The upper bounds of the buckets of times, in seconds. The last bucket has none.
+/// The upper bounds of the latency histogram's buckets, in seconds. One more bucket holds all longer
+/// calls.
 pub const BOUNDS: [f64; 12] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0,
 ];
 
-/// A string at the start of these bytes, and what follows it.
+/// Splits a length-prefixed string off the start of `bytes`, and returns the string and the remaining
+/// bytes.
 pub(super) fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_be_bytes(*length) as usize)
@@ -32,11 +35,13 @@ pub(super) fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// The counters of one method.
 #[derive(Debug, Default)]
 pub struct Times {
-    /// The sum of the times from the first byte of a call to the last one of its reply.
+    /// The total duration of all calls in nanoseconds, each measured from the first byte of the call to
+    /// the last byte of its reply.
     pub nanos: AtomicU64,
-    /// Calls that ended in an exception.
+    /// The number of calls that failed with an exception.
     pub failed: AtomicU64,
-    /// Calls by their times: not longer than each of [`BOUNDS`], and longer than the one before.
+    /// The latency histogram. Bucket `i` counts the calls that took longer than bound `i - 1` of
+    /// [`BOUNDS`], but not longer than bound `i`.
     pub buckets: [AtomicU64; BOUNDS.len() + 1],
 }
 
@@ -54,7 +59,8 @@ pub(crate) struct Recorder<'a> {
     method: Vec<u8>,
     began: Instant,
     is_deferred: bool,
-    /// The counters of that method, once a call of it has had no application exception.
+    /// The counters of the current method, cached once a call to it has finished without an application
+    /// exception.
     times: Option<Arc<Times>>,
 }
 
@@ -100,7 +106,7 @@ impl MethodTimes {
 }
 
 impl Recorder<'_> {
-    /// A call starts with these bytes.
+    /// Starts timing the call that begins with these bytes.
     pub fn start(&mut self, call: &[u8]) {
         let name = call.get(4..).and_then(split_string);
         let name = name.map_or(&[][..], |(name, _)| name);
@@ -111,14 +117,15 @@ impl Recorder<'_> {
         self.began = Instant::now();
     }
 
-    /// The call has ended in an application exception, or in one of the interface, or in neither.
+    /// Records the end of the call, unless its reply was deferred. `is_exception` stands for an
+    /// application exception, and `is_refusal` for an exception that the interface declares.
     pub fn stop(&mut self, is_exception: bool, is_refusal: bool) {
         if !std::mem::take(&mut self.is_deferred) {
             self.time(is_exception).stop(is_exception || is_refusal);
         }
     }
 
-    /// Leaves it to others to say when the call has ended.
+    /// Returns a timer for the current call, so that another thread can record its end.
     pub fn defer(&mut self) -> CallTime {
         self.is_deferred = true;
         self.time(false)
@@ -136,7 +143,7 @@ impl Recorder<'_> {
 }
 
 impl CallTime {
-    /// The call has ended, in an exception if it `is_failed`.
+    /// Records the end of the call. `is_failed` is true if the call failed with an exception.
     pub fn stop(&self, is_failed: bool) {
         let time = self.began.elapsed();
         let seconds = time.as_secs_f64();

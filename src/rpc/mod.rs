@@ -1,18 +1,22 @@
-//! Thrift calls over sockets: the server, and the four ways to call other nodes.
+//! Thrift calls over sockets. This module has the server and four ways to call other nodes.
 //!
-//! Messages use Thrift's binary protocol on an unframed, buffered stream, as the original
-//! does: strict headers are written, strict and old ones are read. The stream is plain TCP
-//! or, with an [identity](tls::identity), TLS.
+//! Messages use Thrift's binary protocol on an unframed, buffered stream, as legacy nodes do. Outgoing
+//! messages have strict headers, and both strict and old-style headers are accepted. The stream is
+//! plain TCP, or TLS if an [identity](tls::identity) is configured.
 //!
-//! Calls between nodes have four forms: [`dialer`] (one connection for each call), [`pool`]
-//! (kept connections), [`fanout`] (one call to each of several peers at once) and
-//! [`batcher`] (calls of many threads to one peer, sent together).
+//! There are four ways to call other nodes:
 //!
-//! An incoming call passes `server` → [`dispatch`] → a [`FastPath`](dispatch::FastPath) or the
-//! generated processor. `dispatch` closes a connection that is idle, and `server_state/eviction` chooses
-//! those to close when there are too many. Below, `message` limits the size and time of messages,
-//! `stream` is TCP or TLS, and `timed` is TCP with a deadline. While the link to a peer is cut, pools
-//! reach it by way of another one (`tunnel`).
+//! * [`dialer`] opens a new connection for each call.
+//! * [`pool`] keeps connections open between calls.
+//! * [`fanout`] calls several peers at the same time.
+//! * [`batcher`] combines the calls of many threads to one peer.
+//!
+//! An incoming call goes from `server` to [`dispatch`], and then to a [`FastPath`](dispatch::FastPath)
+//! or to the generated processor. `dispatch` closes idle connections, and `server_state/eviction`
+//! chooses which connections to close when there are too many. At the lower levels, `message` limits
+//! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
+//! adds deadlines to TCP. While the direct link to a peer is cut, pools reach the peer through another
+//! member (`tunnel`).
 
 #[doc(hidden)]
 pub mod batcher;

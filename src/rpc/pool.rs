@@ -1,8 +1,9 @@
-//! `Pool`: connections that are kept open between calls.
+//! [`Pool`] keeps connections open between calls.
 //!
-//! A child of `fork()` has copies of its parent's connections. Replies on them belong to the parent, so
-//! the child forgets them and opens its own. That closes its copies only. Assumed is that no thread of
-//! the parent was in a call at that moment: else the child may wait for a lock for ever.
+//! After a `fork()`, the child has copies of its parent's connections. Replies on these connections
+//! belong to the parent, so the child closes its copies and opens new connections. This does not affect
+//! the parent. No thread of the parent may be in a call at the moment of the fork, or the child may
+//! wait for a lock forever.
 
 use std::collections::BTreeMap;
 use std::net::Shutdown;
@@ -16,18 +17,18 @@ use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::message::{Input, Output, client_protocols};
 use crate::sys::{Instant, Mutex, TcpStream, process, reset_on_close};
 
-/// Connections with clients `C`, several to each location. Shared by threads; a call has a
-/// connection to itself.
+/// A pool of connections with clients of type `C`. It can hold several connections to each location.
+/// Threads can share the pool, and each call has exclusive use of a connection.
 ///
-/// Only for methods that reply and may be repeated: if a kept connection turns out to be
-/// closed by its peer, the call is made once more on a new one. A oneway call on a dead
-/// connection would be lost without notice.
+/// Use a pool only for methods that have a reply and are safe to repeat. If the peer turns out to have
+/// closed a pooled connection, the call is repeated once on a new connection. A oneway call on a dead
+/// connection would be lost silently.
 pub struct Pool<C> {
     dialer: Dialer,
     client: fn(Input, Output) -> C,
     pub(super) timeouts: Timeouts,
     connections: Mutex<BTreeMap<Location, Connections<C>>>,
-    /// The process whose connections they are. Changes under their lock.
+    /// The id of the process that owns the connections. It only changes while `connections` is locked.
     process: AtomicU32,
 }
 
@@ -35,7 +36,7 @@ pub struct Pool<C> {
 struct Connections<C> {
     /// Idle ones, the most recently used last.
     idle: Vec<PooledConnection<C>>,
-    /// The streams of those in use, and since when.
+    /// The streams of the connections in use, each with the time at which its call started.
     busy: Vec<(Arc<TcpStream>, Instant)>,
 }
 
@@ -54,10 +55,11 @@ impl<C> Pool<C> {
     /// Idle connections kept to one location.
     const MAX_IDLE: usize = 64;
 
-    /// An idle connection is not used after this time: less than its server's idle timeout.
+    /// An idle connection is discarded after this time, which is shorter than the server's idle
+    /// timeout.
     const MAX_IDLE_AGE: Duration = Duration::from_secs(60);
 
-    /// An empty pool. `client` makes the client of a new connection.
+    /// Creates an empty pool. `client` constructs the client for a new connection.
     pub fn new(dialer: Dialer, client: fn(Input, Output) -> C, timeouts: Timeouts) -> Pool<C> {
         Pool {
             dialer,
@@ -68,11 +70,11 @@ impl<C> Pool<C> {
         }
     }
 
-    /// Makes the calls of `body` on a kept connection to `location`, or a new one. Blocks for
-    /// the pool's timeouts at most, for each call.
+    /// Makes the calls in `body` on a pooled or new connection to `location`. Each call blocks for at
+    /// most the pool's timeouts.
     ///
     /// # Errors
-    /// See [`Error`]; it names the location.
+    /// Returns an [`Error`] that names the location if connecting or a call fails.
     pub fn call<T>(
         &self,
         location: &Location,
@@ -90,7 +92,7 @@ impl<C> Pool<C> {
         }
     }
 
-    /// Is there an idle connection to `location`?
+    /// Returns true if there is an idle connection to `location`.
     pub(super) fn has_idle(&self, location: &Location) -> bool {
         let all = self.connections.lock();
         all.get(location)
@@ -106,8 +108,8 @@ impl<C> Pool<C> {
         idle.map_or_else(|| self.open(location), Ok)
     }
 
-    /// Ends the use of a connection, and keeps it if it is reusable. False if it was closed
-    /// meanwhile by [`close_all`](Pool::close_all).
+    /// Returns a connection to the pool, which keeps it if it is reusable. The result is false if
+    /// [`close_all`](Pool::close_all) has closed the connection in the meantime.
     pub(super) fn checkin(&self, connection: PooledConnection<C>, is_reusable: bool) -> bool {
         let mut all = self.connections.lock();
         let Some(Connections { idle, busy }) = all.get_mut(&connection.location) else {
@@ -132,14 +134,14 @@ impl<C> Pool<C> {
         true
     }
 
-    /// Ends the use of a connection by a call that failed. Keeps it if the peer replied by an
-    /// exception of the interface.
+    /// Releases a connection after a failed call. The pool keeps the connection if the failure was an
+    /// exception that the interface declares.
     ///
-    /// Returns a new connection if the call is to be made once more, because its peer had closed
-    /// the kept one.
+    /// If the call failed because the peer had closed a pooled connection, returns a new connection on
+    /// which to repeat the call.
     ///
     /// # Errors
-    /// The call's; it names the location.
+    /// In all other cases, returns the call's error with the location added.
     pub(super) fn replace(
         &self,
         connection: PooledConnection<C>,
@@ -157,7 +159,7 @@ impl<C> Pool<C> {
         Err(error)
     }
 
-    /// The locations to which a call has been in progress for longer than `time`.
+    /// Returns the locations to which a call has been in progress for longer than `time`.
     pub fn slow(&self, time: Duration) -> Vec<Location> {
         let all = self.connections.lock();
         let is_slow = |connections: &Connections<C>| {
@@ -222,7 +224,7 @@ impl<C> Pool<C> {
 }
 
 impl<C> PooledConnection<C> {
-    /// Was it idle for so long that its server may close it?
+    /// Returns true if the connection has been idle for so long that the server may close it.
     fn is_too_old(&self, now: Instant) -> bool {
         now - self.idle_since >= Pool::<C>::MAX_IDLE_AGE
     }

@@ -1,12 +1,12 @@
-//! `Responder`: sends the reply to a call from any thread.
+//! [`Responder`] sends the reply to a call from any thread.
 //!
-//! The thread of a connection that has handed a call over goes on to wait for the next one. So a call
-//! that is batched with others wakes no thread here when it is done: the thread that made the batch's
-//! call sends all replies.
+//! After a connection's thread has handed a call over, it goes back to waiting for the next call. When
+//! a batch of such calls finishes, the thread that made the batch's call sends all replies itself, so
+//! no connection thread has to be woken.
 //!
-//! Only over plain TCP: TLS has a state that one thread at a time may use. The thread that sends a
-//! reply is never blocked by a peer that does not read: what the system's buffers do not take is sent by
-//! a thread of its own.
+//! This only works over plain TCP, because only one thread at a time may use the state of a TLS
+//! connection. A peer that does not read cannot block the replying thread: whatever does not fit into
+//! the kernel's buffer is sent by a separate thread.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -16,20 +16,21 @@ use crate::rpc::method_times::CallTime;
 use crate::rpc::stream::Stream;
 use crate::sys::{Condvar, Mutex, send_now, thread};
 
-/// Calls of one connection whose replies other threads send: one at a time. Dropped by the connection's
-/// thread, it waits for the reply.
+/// Tracks the call on a connection whose reply another thread will send. There is at most one such call
+/// at a time. Dropping this value blocks until the reply has been sent.
 pub(super) struct DeferredReplies(Arc<Deferred>);
 
 struct Deferred {
     stream: Stream,
     /// How long a reply may take.
     timeout: Duration,
-    /// Is there a call without a reply? Held while a reply is sent, but for a long one.
+    /// True while a call is waiting for its reply. The lock is held while a reply is sent, except while
+    /// `send_rest` sends the remainder of a long reply.
     is_open: Mutex<bool>,
     replied: Condvar,
 }
 
-/// Sends the reply to one call. Dropped without a reply, it closes the connection.
+/// Sends the reply to one call. Dropping a responder without replying closes the connection.
 pub struct Responder {
     /// None when the reply was sent.
     call: Option<Arc<Deferred>>,
@@ -37,7 +38,7 @@ pub struct Responder {
 }
 
 impl DeferredReplies {
-    /// For the connection of that stream, where a reply may take `timeout`.
+    /// Creates the tracker for a connection. Sending a reply may take up to `timeout`.
     pub fn new(stream: Stream, timeout: Duration) -> DeferredReplies {
         DeferredReplies(Arc::new(Deferred {
             stream,
@@ -47,7 +48,7 @@ impl DeferredReplies {
         }))
     }
 
-    /// A responder for the current call, which began as `time` says.
+    /// Returns a responder for the current call, whose duration `time` records.
     pub fn defer(&self, time: CallTime) -> Responder {
         *self.0.is_open.lock() = true;
         Responder {
@@ -56,7 +57,7 @@ impl DeferredReplies {
         }
     }
 
-    /// Is there a call without a reply?
+    /// Returns true if a call is waiting for its reply.
     pub fn is_open(&self) -> bool {
         *self.0.is_open.lock()
     }
@@ -75,14 +76,14 @@ impl Drop for DeferredReplies {
 }
 
 impl Responder {
-    /// Sends the reply, a whole message, which throws an exception of the interface if it
-    /// `is_refusal`. Never blocks.
+    /// Sends `message`, which must be a complete reply. Set `is_refusal` if the reply is an exception
+    /// that the interface declares, so that the call is counted as failed. Never blocks.
     pub fn reply(mut self, message: &[u8], is_refusal: bool) {
         self.time.stop(is_refusal);
         let Some(call) = self.call.take() else {
             return;
         };
-        // Locked while it sends: the next call may arrive before the system returns here.
+        // Hold the lock while sending, because the next call may arrive before the system call returns.
         let mut is_open = call.is_open.lock();
         let sent = send_now(&call.stream.tcp, message);
         if let Ok(sent) = sent
@@ -117,7 +118,7 @@ impl Deferred {
         }
     }
 
-    /// The call is over. Without a whole reply, the connection is too.
+    /// Marks the call as finished. Closes the connection if the reply was not sent completely.
     fn end(&self, is_open: &mut bool, is_sent: bool) {
         if !is_sent {
             // It may be closed already.

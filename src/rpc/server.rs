@@ -1,23 +1,23 @@
-//! `Server`: a blocking Thrift server with one thread for each connection.
+//! [`Server`] is a blocking Thrift server with one thread for each connection.
 //!
-//! The Thrift crate's own `TServer` has a fixed pool of workers, one for each
-//! *connection*, so two nodes that forward calls to each other can exhaust it and
-//! deadlock. It cannot be stopped, and limits neither connections nor waits. This server
-//! claims its port before anything is announced, and a stop lets calls in progress finish.
+//! The Thrift crate's own `TServer` is not used. It has a fixed pool of workers and occupies one worker
+//! for each *connection*, so two nodes that forward calls to each other can exhaust the pool and
+//! deadlock. It also cannot be stopped, and limits neither connections nor waiting times. This server
+//! binds its port before the node announces itself, and lets calls in progress finish when it stops.
 //!
-//! What peers can use is limited ([`ServerLimits`]): connections, in all and from one
-//! address; the size of messages, strings and lists; the time of a message, a reply and an
-//! idle connection. Malformed input closes its connection; at most 20 such lines are logged
-//! a second. Everything is counted ([`ServerStats`]).
+//! [`ServerLimits`] restricts the number of connections, both in total and per address. It also sets
+//! the maximum message size and the timeouts for messages, replies and idle connections. Strings and
+//! lists have fixed limits. The server closes a connection that sends malformed input, and logs at most
+//! 20 such lines per second. [`ServerStats`] counts all of these events.
 //!
-//! Connections are never rejected, because that would reject gossip too. When the table is
-//! full, the server evicts the longest-idle ones. If a connection cannot be accepted, for
-//! example because no file descriptor is left, it also evicts idle ones and tries again. If
-//! no thread can be started, it closes the connection and waits a moment.
+//! The server never rejects a new connection, because that would also reject gossip. At the connection
+//! limit it evicts the connections that have been idle longest. If it cannot accept a connection
+//! because it has run out of file descriptors, it also evicts idle connections and tries again. If it
+//! cannot start a thread, it closes the new connection and waits a moment.
 //!
-//! With an [`Identity`], only peers with a certificate of the same CA can call anything; the
-//! handshake is made on the connection's own thread. Without one, every peer can call all
-//! methods except the local ones (`dispatch`).
+//! With an [`Identity`], only peers with a certificate from the same CA can make calls. The TLS
+//! handshake runs on the connection's own thread. Without an identity, any peer can call every method
+//! except the local methods (see `dispatch`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,42 +39,44 @@ use crate::rpc::timed::linger;
 use crate::rpc::tls::identity::Identity;
 use crate::sys::{self, TcpListener, TcpStream, thread};
 
-/// Stack of a connection's thread, in bytes. Only used pages take memory.
+/// The stack size of a connection's thread in bytes. Only the pages that are used take memory.
 const STACK: usize = 1024 * 1024;
 
-/// How often the system is asked for a port that is free at several addresses.
+/// The number of attempts to find a port that is free on all listening addresses.
 const BIND_ATTEMPTS: usize = 16;
 
 /// The pause after a failed accept, so that the loop does not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// How long a connection that the server closes is read, at most.
+/// The longest time for which the server keeps reading from a connection that it is closing.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Errors of the system: the process, or the host, has no file descriptor left.
+/// The error codes which mean that the process or the host has run out of file descriptors.
 const PROCESS_LIMIT: i32 = nix::libc::EMFILE;
 const HOST_LIMIT: i32 = nix::libc::ENFILE;
 
-/// A claimed port at one or more addresses of this host.
+/// A server that has bound one port on one or more addresses of this host.
 pub struct Server {
     listeners: Vec<TcpListener>,
     handle: ServerHandle,
 }
 
-/// Stops a server and reads its counters, from any thread, also after the server has ended.
+/// A handle that stops a server and reads its counters. Any thread can use it, even after the server
+/// has stopped.
 #[derive(Clone)]
 pub struct ServerHandle {
     state: Arc<ServerState>,
-    /// The addresses of the listeners, which are woken by a connection.
+    /// The addresses of the listeners. `stop` connects to them to wake the accepting threads.
     addresses: Vec<SocketAddr>,
 }
 
 impl Server {
-    /// Claims `port` at every one of `addresses`. Port 0 chooses one that is free at all. With an
-    /// identity, requires from every peer a certificate of its CA.
+    /// Binds `port` on all of `addresses`. With port 0, the system chooses a port that is free on all
+    /// of them. If an identity is given, every peer must present a certificate from its CA.
     ///
     /// # Errors
-    /// The port is in use at one of them, or an address is not this host's.
+    /// Fails if the port is in use on any of the addresses, or if an address does not belong to this
+    /// host.
     pub fn bind(
         addresses: &[IpAddr],
         port: u16,
@@ -92,27 +94,27 @@ impl Server {
         Ok(Server { listeners, handle })
     }
 
-    /// The claimed port.
+    /// Returns the bound port.
     pub fn port(&self) -> u16 {
         self.handle.addresses.first().map_or(0, SocketAddr::port)
     }
 
-    /// A handle on this server.
+    /// Returns a handle to this server.
     pub fn handle(&self) -> ServerHandle {
         self.handle.clone()
     }
 
-    /// Serves calls until [`ServerHandle::stop`], then until calls in progress have finished, for
-    /// [`ServerLimits::drain_timeout`] at most. Blocks.
+    /// Serves calls, and blocks until [`ServerHandle::stop`] is called. It then waits for calls in
+    /// progress to finish, for at most [`ServerLimits::drain_timeout`].
     ///
-    /// Handlers are called on the thread of their connection and may block. A connection has
-    /// one call at a time.
+    /// Handlers run on the thread of their connection and may block. Each connection handles one call
+    /// at a time.
     pub fn run(self, processor: impl TProcessor + Send + Sync + 'static, methods: Methods) {
         let processor = Box::new(processor);
         self.run_protocol(Thrift { processor, methods });
     }
 
-    /// The same for another protocol.
+    /// Works like [`run`](Server::run), but for any protocol.
     pub(crate) fn run_protocol(self, protocol: impl Protocol) {
         let (state, protocol) = (self.handle.state, Arc::new(protocol));
         for listener in self.listeners {
@@ -132,24 +134,24 @@ impl Server {
 }
 
 impl ServerHandle {
-    /// Makes the server stop accepting connections and end. Blocks for a second at most.
+    /// Tells the server to stop accepting connections and to shut down. Blocks for at most a second.
     pub fn stop(&self) {
         self.state.stopping.request();
         for address in &self.addresses {
-            // A blocked accept returns only for a connection. The system takes an unspecified
-            // address for loopback.
+            // Only a new connection wakes a blocked `accept`. Connecting to an unspecified address
+            // works too, because the system treats it as loopback.
             let _ = TcpStream::connect_timeout(address, Duration::from_secs(1));
         }
         self.state.stop_reading();
     }
 
-    /// The counters so far.
+    /// Returns the current values of the server's counters.
     pub fn stats(&self) -> ServerStats {
         let open = self.state.open_connections();
         self.state.counters.stats(open)
     }
 
-    /// The times of each method so far.
+    /// Returns the call counts and latencies of each method, by method name.
     pub fn methods(&self) -> BTreeMap<String, Arc<Times>> {
         self.state.methods.all()
     }
@@ -182,7 +184,7 @@ fn start_connection(connection: Connection, protocol: Arc<impl Protocol>) {
     if !spawn("connection", serve) {
         let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
         server.report_closing(peer, &closing);
-        // Or idle connections would shut out the gossip of other nodes.
+        // Free some threads, or idle connections would lock out the gossip of other nodes.
         server.evict_idle("the process cannot start any more threads");
         thread::sleep(ACCEPT_BACKOFF);
     }
@@ -206,13 +208,13 @@ fn recover(error: &io::Error, state: &ServerState) {
     thread::sleep(ACCEPT_BACKOFF);
 }
 
-/// Starts a thread. False if the system has none to give.
+/// Starts a thread, and returns false if that fails.
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> bool {
     let thread = thread::Builder::new().name(name.into()).stack_size(STACK);
     thread.spawn(body).is_ok()
 }
 
-/// Listens at every one of `addresses`, at one port.
+/// Listens on the same port on all of `addresses`.
 fn listen(addresses: &[IpAddr], port: u16) -> io::Result<Vec<TcpListener>> {
     let mut listeners: Vec<TcpListener> = Vec::new();
     for address in addresses {

@@ -1,4 +1,4 @@
-//! `Counters`: what a server counts.
+//! `Counters` holds the statistics of a server.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,7 +12,8 @@ use crate::diststore::ServerStats;
 pub(crate) enum CloseReason {
     /// Too many connections were open, and this one was among the longest idle.
     Evicted,
-    /// The same among the connections of its address.
+    /// Too many connections were open from one address, and this connection was among the longest idle
+    /// of them.
     EvictedByAddress,
     /// No call came within the idle timeout.
     Idle,
@@ -27,7 +28,7 @@ pub(crate) enum CloseReason {
 }
 
 impl CloseReason {
-    /// The reason to close a connection on which this failed. None if the peer closed it.
+    /// Returns the reason for closing a connection after an I/O error, or `None` if the peer closed it.
     pub fn of_io(failure: io::ErrorKind) -> Option<CloseReason> {
         match failure {
             io::ErrorKind::TimedOut => Some(CloseReason::TimedOut),
@@ -37,7 +38,8 @@ impl CloseReason {
         }
     }
 
-    /// The same after this error of a call.
+    /// Returns the reason for closing a connection after a Thrift error, or `None` if the peer closed
+    /// it.
     pub fn of(error: &thrift::Error) -> Option<CloseReason> {
         CloseReason::of_io(match error {
             thrift::Error::Transport(e) if e.kind == TransportErrorKind::TimedOut => {
@@ -49,7 +51,8 @@ impl CloseReason {
     }
 }
 
-/// Why connections were closed: the name of each reason, and how many there were.
+/// Returns the name of each reason for closing a connection, with the number of connections closed for
+/// it.
 pub(crate) fn close_counts(server: &ServerStats) -> [(&'static str, Option<i64>); 7] {
     [
         ("evicted", server.evicted),

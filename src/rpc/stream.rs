@@ -1,4 +1,4 @@
-//! `Stream`: the bytes of one connection, over plain TCP or TLS.
+//! `Stream` carries the bytes of one connection over plain TCP or TLS.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -19,7 +19,8 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Does the peer call from this host: over loopback, or from the address that it called?
+    /// Returns true if the peer is on this host, which means that it connected over loopback or from
+    /// the same address that it connected to.
     pub(crate) fn is_local(&self) -> bool {
         let ip = |address: SocketAddr| address.ip().to_canonical();
         let called = self.tcp.local_addr().map(ip).ok();
@@ -31,7 +32,7 @@ impl Stream {
     pub(crate) fn write_all(&self, bytes: &[u8], timeout: Duration) -> io::Result<()> {
         match &self.tls {
             None => match &bytes[send_now(&self.tcp, bytes)?..] {
-                // The kernel takes most messages at once, and then no clock is read.
+                // The kernel accepts most messages at once, and this path avoids reading the clock.
                 [] => Ok(()),
                 rest => Timed::new(&self.tcp, timeout).write_all(rest),
             },

@@ -1,4 +1,4 @@
-//! `Timed`: a TCP stream until a deadline.
+//! `Timed` adds a deadline to the reads and writes of a TCP stream.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::Shutdown;
@@ -6,30 +6,31 @@ use std::time::Duration;
 
 use crate::sys::{Instant, TcpStream};
 
-/// The most bytes that [`linger`] reads: more than a largest message has. 20 MiB.
+/// The most bytes that [`linger`] reads. This is more than the largest message.
 const MAX_LINGER: u64 = 20 * 1024 * 1024;
 
-/// Reads and writes a TCP stream until a deadline. One that has begun may take the stream's own
-/// timeout longer.
+/// Reads and writes a TCP stream until a deadline. An operation that has already started can overrun
+/// the deadline by up to the stream's own timeout.
 pub(super) struct Timed<'a> {
     tcp: &'a TcpStream,
     deadline: Instant,
 }
 
 impl Timed<'_> {
-    /// The stream, for that time from now on.
+    /// Wraps the stream with a deadline that is `time` from now.
     pub fn new(tcp: &TcpStream, time: Duration) -> Timed<'_> {
         let deadline = Instant::now() + time;
         Timed { tcp, deadline }
     }
 
-    /// Waits for the first bytes. Has the peer closed the connection instead?
+    /// Waits for the first bytes, and returns true if the peer closes the connection without sending
+    /// any.
     pub fn is_closed(&self) -> io::Result<bool> {
         let read = self.transfer(|tcp| tcp.peek(&mut [0]))?;
         Ok(read == 0)
     }
 
-    /// Reads or writes, again if a signal interrupts it.
+    /// Performs one read or write, and retries if a signal interrupts it.
     fn transfer(&self, mut once: impl FnMut(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
         while Instant::now() <= self.deadline {
             match once(self.tcp) {
@@ -52,7 +53,8 @@ impl Write for Timed<'_> {
         self.transfer(|mut tcp| tcp.write(bytes))
     }
 
-    /// TLS writes several records at once. The last attempt to send an alert is a single write.
+    /// TLS writes several records at once, and makes only a single write in its last attempt to send an
+    /// alert. That write must therefore include all records.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         self.transfer(|mut tcp| tcp.write_vectored(parts))
     }
@@ -62,7 +64,8 @@ impl Write for Timed<'_> {
     }
 }
 
-/// A socket timeout is `WouldBlock` on Unix; the Thrift crate looks for `TimedOut`.
+/// Converts `WouldBlock`, which is how Unix reports a socket timeout, into the `TimedOut` that the
+/// Thrift crate expects.
 pub(super) fn name_timeout(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock => timed_out(),
@@ -74,9 +77,9 @@ fn timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "timed out")
 }
 
-/// Tells the peer that nothing more comes, then reads what it still sends, for `time` at most.
-/// Bytes that arrive at a closed connection reset it, and the peer would lose the answer that says
-/// why.
+/// Closes the sending side of the connection, and then discards incoming bytes for up to `time`. Bytes
+/// that arrive at a fully closed connection cause a reset, and the peer would then lose the reply that
+/// explains the failure.
 pub(super) fn linger(tcp: &TcpStream, time: Duration) {
     // Errors are ignored, as the connection has failed already.
     let _ = tcp.shutdown(Shutdown::Write);

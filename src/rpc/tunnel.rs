@@ -1,9 +1,11 @@
-//! Tunnels: a node whose link to a member is cut reaches it through another member's server.
+//! Tunnels let a node reach a member through another member's server while the direct link is cut.
 //!
-//! The node connects to the other member and calls `tunnel`. The handler connects to the target
-//! and hands that connection over to the server's thread, which replies and then copies bytes in
-//! both directions until one side closes. A tunnel leads to members only, and never to one on the
-//! same host, which would take the calls for local ones.
+//! The node connects to the helper and calls `tunnel`. The helper's handler connects to the target and
+//! hands the new connection to the server's connection thread. That thread sends the reply, and then
+//! copies bytes in both directions until one side closes.
+//!
+//! A tunnel can only lead to a member. Without TLS it never leads to a member on the helper's own host,
+//! because that member would trust the tunneled calls as local calls.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -13,11 +15,11 @@ use std::time::Duration;
 use crate::rpc::stream::Stream;
 use crate::sys::wait_readable;
 
-/// The most tunnels through one server. They are kept connections of the members whose links are
-/// cut, so a network of dozens of nodes needs few.
+/// The maximum number of tunnels through one server. Each tunnel is a pooled connection of a member
+/// whose link is cut, so a cluster of dozens of nodes needs only a few.
 const MAX_TUNNELS: usize = 256;
 
-/// Bytes that are copied at a time: more than TLS decrypts at once.
+/// The number of bytes that are copied at a time. It is more than TLS decrypts at once.
 const BUFFER_SIZE: usize = 64 * 1024;
 
 thread_local! {
@@ -25,8 +27,8 @@ thread_local! {
     static TARGET: Cell<Option<Stream>> = const { Cell::new(None) };
 }
 
-/// Makes a tunnel to `target` of the connection that the current thread serves, after the reply.
-/// Called by a handler.
+/// Turns the connection that the current thread is serving into a tunnel to `target`, once the reply
+/// has been sent. A handler calls this.
 pub(crate) fn hand_over(target: Stream) {
     TARGET.set(Some(target));
 }
@@ -36,16 +38,16 @@ pub(super) fn take_target() -> Option<Stream> {
     TARGET.take()
 }
 
-/// The tunnels of one server: each has a clone.
+/// Counts the tunnels of one server. Each open tunnel holds a clone of the `Arc`.
 #[derive(Default)]
 pub(crate) struct Tunnels(Arc<()>);
 
 impl Tunnels {
-    /// Copies between `one`, of which `read` has arrived already, and `other`, until one of them
-    /// ends or nothing comes for `idle_timeout`. Blocks.
+    /// Copies bytes between `one` and `other`, and blocks until either side closes or both are idle for
+    /// `idle_timeout`. `read` holds the bytes that have already been read from `one`.
     ///
     /// # Errors
-    /// There are too many tunnels, or a connection has failed.
+    /// Fails if too many tunnels are open or a connection fails.
     pub fn run(
         &self,
         (mut one, mut other): (Stream, Stream),
@@ -75,7 +77,7 @@ impl Tunnels {
     }
 }
 
-/// Copies what is available. False at the end of `from`.
+/// Copies the bytes that are available. Returns false if `from` has been closed.
 fn copy(from: &mut Stream, to: &Stream, buffer: &mut [u8], timeout: Duration) -> io::Result<bool> {
     let read = from.read(buffer)?;
     to.write_all(&buffer[..read], timeout)?;

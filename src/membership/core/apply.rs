@@ -1,4 +1,4 @@
-//! Applying a record: what a changed record causes in the timers, the ring and the rumors.
+//! Applies a member record, and updates the timers, the ring and the rumors that depend on it.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
 use crate::membership::table::Merge;
 
-/// Nodes that call a DOWN member at once, on average, to find out whether its process has ended: in
-/// a network of that size or a smaller one all do. The others are told, or find out when they
-/// reconnect.
+/// The average number of nodes that immediately call a DOWN member to find out whether its process has
+/// exited. In a cluster of up to this size, all nodes do. The remaining nodes learn the result from
+/// gossip, or when they try to reconnect.
 const PROVERS: f64 = 50.0;
 
 impl Membership {
@@ -24,7 +24,7 @@ impl Membership {
         merged
     }
 
-    /// Does what the expired timers are for.
+    /// Handles all timers that have expired.
     pub(super) fn run_timers(&mut self) {
         while let Some(location) = self.timers.pop_due(self.now.monotonic) {
             match self.table.get(&location).cloned() {
@@ -41,7 +41,7 @@ impl Membership {
         }
     }
 
-    /// Removes a DOWN member from the ring now, if it is in grace.
+    /// Ends the grace period of a DOWN member, if it has one, and removes the member from the ring.
     pub(super) fn end_grace(&mut self, location: &Location) {
         if self.ring.contains(location) {
             self.remove_from_ring(location, EventKind::Down);
@@ -76,8 +76,8 @@ impl Membership {
         if self.ring.contains(location) && member.status != Status::Alive {
             self.notify_suspect(location);
         }
-        // The tombstone of a location that was not in the table is kept and not spread. Otherwise
-        // nodes that drop a tombstone at different times would return it to each other forever.
+        // Keep a tombstone for a previously unknown location, but do not spread it. Otherwise nodes
+        // that drop a tombstone at different times would pass it back and forth forever.
         if before.is_some() || member.status.is_live() {
             self.add_rumor(location);
         }
@@ -93,8 +93,9 @@ impl Membership {
         self.become_hot();
     }
 
-    /// Starts the grace of a DOWN member, or removes it from the ring. A member that was SUSPECT
-    /// here had that time to refute; one that was ALIVE until now has the whole grace.
+    /// Starts the grace period of a DOWN member, or removes the member from the ring. A member that was
+    /// ALIVE until now gets the full period. A member that was SUSPECT here has already had time to
+    /// refute, and gets a shorter period or none.
     fn on_down(&mut self, member: &Member, suspect_since: Option<Duration>) {
         let (location, now) = (&member.location, self.now.monotonic);
         let left = |since: Duration| (since + config::REFUSED_SUSPECT_TIMEOUT).saturating_sub(now);
@@ -114,9 +115,9 @@ impl Membership {
         }
     }
 
-    /// Calls a suspect in the next tick, so that it learns of the suspicion and can refute.
-    /// Rumors alone can miss it, above all while it reaches few nodes. Of all nodes that learn of
-    /// the suspicion, `SUSPECT_NOTIFIERS` call it on average, in a network of any size.
+    /// Decides at random whether to call a suspect in the next tick, so that it learns of the suspicion
+    /// and can refute it. Rumors alone can miss the suspect, especially while it can reach only a few
+    /// nodes. On average `SUSPECT_NOTIFIERS` nodes make this call, regardless of the cluster size.
     fn notify_suspect(&mut self, location: &Location) {
         let is_notifier = self
             .rng
@@ -156,13 +157,13 @@ impl Membership {
         }
     }
 
-    /// Is this member out of reach, and must not be forgotten?
+    /// Returns true if this member is out of reach and such members must not be forgotten.
     fn must_keep(&self, location: &Location) -> bool {
         self.keeps_out_of_reach && self.out_of_reach.contains_key(location)
     }
 
-    /// If there are too many tombstones, drops the one whose time ends first; last those in grace and
-    /// those that must be kept.
+    /// If there are too many tombstones, drops the tombstone that would expire first. Members that are
+    /// in their grace period or must be kept are dropped last.
     fn limit_tombstones(&mut self) {
         if self.table.tombstones() <= self.config.max_tombstones {
             return;
@@ -186,7 +187,8 @@ impl Membership {
         self.table.forget(location);
     }
 
-    /// From SUSPECT to DOWN if there was no reply, or the failure is not known.
+    /// Returns the time from SUSPECT to DOWN for a member that did not reply, or whose kind of failure
+    /// is unknown.
     pub(super) fn suspect_timeout(&self, peer: &Location) -> Duration {
         let timeout = if self.urgent.contains(peer) {
             config::URGENT_SUSPECT_TIMEOUT
@@ -196,7 +198,8 @@ impl Membership {
         timeout * (self.local_health + 1)
     }
 
-    /// A member has replied to this node, or is not on the ring any more.
+    /// Marks the link to a member as not cut, because the member has replied directly or has left the
+    /// ring.
     pub(super) fn end_cut_link(&mut self, peer: &Location) {
         if self.cut_links.remove(peer).is_some() {
             self.push_event(peer, EventKind::LinkRestored);

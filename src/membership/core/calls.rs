@@ -1,4 +1,4 @@
-//! Outgoing calls: how the core starts them, and what an `exchange` contains.
+//! Starts outgoing calls, and decides which records an `exchange` contains.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -11,8 +11,9 @@ use crate::membership::gossip::Gossip;
 use crate::membership::member::{Member, Status};
 
 impl Membership {
-    /// Calls `exchange` on `peer`, or `get_all` if it is a legacy node. False without a call: the
-    /// peer is this node, a call to it is in flight, or too many calls are.
+    /// Calls `exchange` on `peer`, or `get_all` if the peer is a legacy node. Returns false and makes
+    /// no call if the peer is this node, a call to the peer is already in flight, or too many calls are
+    /// in flight.
     pub(super) fn exchange_with(&mut self, peer: &Location, purpose: Purpose) -> bool {
         if *peer == self.me || !self.can_call() || self.is_calling(peer) {
             return false;
@@ -59,7 +60,7 @@ impl Membership {
         });
     }
 
-    /// Is the number of calls in flight below its limit?
+    /// Returns true if the number of calls in flight is below the limit.
     pub(super) fn can_call(&self) -> bool {
         self.calls.len() < config::MAX_CALLS
     }
@@ -68,12 +69,12 @@ impl Membership {
         self.calls.values().any(|call| call.peer == *peer)
     }
 
-    /// The calls that the driver has to make now.
+    /// Takes the calls that the driver has to make now.
     pub(super) fn take_actions(&mut self) -> Vec<Action> {
         mem::take(&mut self.outbox)
     }
 
-    /// Every record, as the request of a push-pull.
+    /// Returns all records, in the form of a push-pull request.
     pub fn full_state(&self) -> Gossip {
         Gossip {
             full: true,
@@ -81,14 +82,15 @@ impl Membership {
         }
     }
 
-    /// Is there proof that the process of this DOWN member has ended?
+    /// Returns true if the member is DOWN and there is proof that its process has exited.
     pub(super) fn has_ended(&self, member: &Member) -> bool {
         let is_down = member.status == Status::Down && !member.is_legacy();
         is_down && !self.out_of_reach.contains_key(&member.location)
     }
 
-    /// A random member that has ended and was not declared gone. Each probe tells of one: a rumor can miss a
-    /// node, and no digest shows that a node lacks a proof.
+    /// Picks a random member that has exited and was not declared gone. Each probe reports one such
+    /// member, because a rumor can miss a node, and digests do not reveal that a node lacks the proof
+    /// of an exit.
     fn sample_ended(&mut self) -> Option<Location> {
         if self.table.tombstones() == 0 {
             return None;
@@ -106,7 +108,8 @@ impl Membership {
         Some(self.rng.choose(&ended)?.location.clone())
     }
 
-    /// The request for `peer`: this node's rumors and the record of `ended`, or every record if `full`.
+    /// Builds the request for `peer`. It has all records if `full` is true, and otherwise this node's
+    /// rumors and the record of `ended`.
     fn gossip_for(&self, peer: &Location, full: bool, ended: Option<Location>) -> Gossip {
         let digest = self.contacts.get(peer).and_then(|contact| contact.digest);
         let has_other_digest = digest.is_some_and(|digest| digest != self.digest());
@@ -119,8 +122,9 @@ impl Membership {
         }
     }
 
-    /// The records of a reply: this node's rumors, or every record if the request is full, without
-    /// those that the request has; and the records that are `newer` here than in the request.
+    /// Selects the records for a reply. The reply to a full request has all records, and other replies
+    /// have this node's rumors. Records that the request already contains are left out, unless they are
+    /// `newer` here.
     pub(super) fn reply_records(&self, request: &Gossip, newer: Vec<Location>) -> Vec<Member> {
         let may_lack_own = request.digest != self.digest();
         let mut included = self.locations_for(&request.sender, request.full, may_lack_own);
@@ -131,7 +135,7 @@ impl Membership {
         self.records(included)
     }
 
-    /// A gossip of this node with these records.
+    /// Builds a gossip message from this node with the given records.
     pub(super) fn gossip_of(&self, members: Vec<Member>) -> Gossip {
         let gone = members.iter().filter(|member| !member.status.is_live());
         let forget_in = gone.filter_map(|member| {
@@ -153,8 +157,9 @@ impl Membership {
         }
     }
 
-    /// The locations of the records for `peer`: of the rumors or of all, of this node if the peer
-    /// may lack its record, and of the peer if a process there would refute its record.
+    /// Selects the locations whose records are sent to `peer`. These are either all locations or only
+    /// the rumors. This node is added if the peer may lack its record. The peer itself is added if it
+    /// is not ALIVE here, so that it can refute the record.
     fn locations_for<'a>(
         &'a self,
         peer: &'a Location,

@@ -1,38 +1,41 @@
-//! The failure detector: from a failed call to SUSPECT and DOWN.
+//! The failure detector turns failed calls into the statuses SUSPECT and DOWN.
 //!
 //! 1. A call to a member fails.
-//! 2. `ping_req` is sent to three helpers, other members that probe it too, since the fault may
-//!    be this node's or the path's (SWIM).
-//! 3. If no helper reaches the member, it is SUSPECT. It stays on the ring, and the suspicion
+//! 2. The node sends `ping_req` to three other members, the helpers, which probe the member too. This
+//!    is needed because the fault may lie with this node or with the network path (SWIM).
+//! 3. If no helper reaches the member, it becomes SUSPECT. It stays on the ring, and the suspicion
 //!    spreads to all members including the suspect.
-//! 4. The suspect refutes with a higher incarnation, or its suspect timeout expires and it is
-//!    DOWN.
+//! 4. The suspect refutes the suspicion with a higher incarnation, or it becomes DOWN when the suspect
+//!    timeout expires.
 //!
-//! If a helper does reach the member, only the link to it is cut. The node remembers the helper, by
-//! which the layer above can reach the member, and probes the member once a second until it
-//! replies. The timers of a suspicion are in `apply`.
+//! If a helper does reach the member, only the direct link is cut. The node remembers the helper, so
+//! that the service can reach the member through it, and probes the member once a second until it
+//! replies. The timers of a suspicion are in `apply.rs`.
 //!
-//! # What proves that a process has ended
+//! # What proves that a process has exited
 //!
-//! A DOWN member is *out of reach* until there is proof that its process has ended. It may be
-//! running on the other side of a split: it counts for a quorum, and what it holds may exist. Proof
-//! is:
+//! A DOWN member is *out of reach* until there is proof that its process has exited. Until then it may
+//! be running on the other side of a network partition, so it still counts when a quorum is computed,
+//! and its data may still exist. Any of the following is proof:
 //!
-//! - the member's own word: its record LEFT, or the record of a new process at its location;
-//! - another process that answers at its location;
-//! - the kernel of its host, asked by a member that runs there too
-//!   ([`process_ended`](Membership::process_ended)). One such witness is enough: it tells the others,
-//!   and their probes repeat it;
-//! - an operator's word ([`declare_gone`](Membership::declare_gone)).
+//! - The member's own LEFT record, or the record of a new process at its location.
+//! - A reply from a different process at its location.
+//! - A report from the kernel of its host, obtained by another member on that host
+//!   ([`process_ended`](Membership::process_ended)). One such witness is enough, because it tells the
+//!   other members, and they repeat the news in their probes.
+//! - An operator's declaration ([`declare_gone`](Membership::declare_gone)).
 //!
-//! A refused connection is none. The host of a process that has ended refuses, and so does a firewall
-//! that rejects packets, by ICMP or by a TCP reset. It only makes a member DOWN sooner. Nor is the
-//! end of an established connection: a firewall can forge a reset; and a FIN comes from the proxy or
-//! tunnel in between when that ends, and from a process that closes a connection and goes on.
+//! A refused connection is not proof, and only makes a member DOWN sooner. A host refuses connections
+//! after the process has exited, but so does a firewall that rejects packets with ICMP or a TCP reset.
+//! The end of an established connection is not proof either. A firewall can forge a reset, and a FIN
+//! can come from a proxy or tunnel that stops, or from a process that closes the connection and keeps
+//! running.
 //!
-//! To a node that is slow itself, all others seem slow. So each node keeps a score of signs that
-//! it is the slow one, and the worse the score, the longer are its suspect timeouts (local health
-//! multiplier of Lifeguard: Dadgar, Phillips and Currey, 2018).
+//! # Local health
+//!
+//! To a slow node, all other nodes seem slow. Each node therefore keeps a score of signs that it is
+//! slow itself, and a worse score makes its suspect timeouts longer. This is the local health
+//! multiplier of Lifeguard (Dadgar, Phillips and Currey, 2018).
 
 use std::time::Duration;
 
@@ -44,12 +47,12 @@ use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
 use crate::membership::tags::Tags;
 
-/// The worst local health. 3: a member that does not reply is DOWN after four times the suspect
-/// timeout, which is 16 s.
+/// The worst local health score. At this score the suspect timeout is four times as long, so a member
+/// that does not reply is DOWN after 16 s.
 const WORST_HEALTH: u32 = 3;
 
 impl Membership {
-    /// Takes the failure of a call.
+    /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
         match &call.purpose {
             Purpose::PingReq(target) => return self.on_ping_req_reply(target, &call.peer, None),
@@ -75,7 +78,7 @@ impl Membership {
         }
     }
 
-    /// Takes a helper's reply about `target`, or None if the helper did not reply.
+    /// Handles a helper's reply about `target`. `reached` is `None` if the helper itself did not reply.
     pub(super) fn on_ping_req_reply(
         &mut self,
         target: &Location,
@@ -99,7 +102,7 @@ impl Membership {
         }
     }
 
-    /// A member replies to a helper and not to this node.
+    /// Records that `peer` replies to `helper` but not to this node.
     fn on_cut_link(&mut self, peer: &Location, helper: &Location) {
         let before = self.cut_links.insert(peer.clone(), helper.clone());
         if before.as_ref() != Some(helper) {
@@ -108,7 +111,8 @@ impl Membership {
         }
     }
 
-    /// There is proof that the process of this member has ended. Returns whether it was out of reach.
+    /// Records proof that the member's process has exited. Returns true if the member was out of reach
+    /// until now.
     pub(super) fn on_proof(&mut self, location: &Location) -> bool {
         let was_out_of_reach = self.out_of_reach.remove(location).is_some();
         if was_out_of_reach {
@@ -117,11 +121,11 @@ impl Membership {
         was_out_of_reach
     }
 
-    /// Sends `ping_req` about a member to which a call failed. Does nothing if the member has sent
-    /// a message since the call, or is being probed already.
+    /// Sends `ping_req` to helpers after a call to a member has failed. Starts no new probe if a
+    /// message from the member has arrived since the call, or if an indirect probe is already running.
     fn start_indirect_probe(&mut self, member: &Member, failure: Failure, called_at: Duration) {
         let peer = &member.location;
-        // It is known that a SUSPECT member does not reply.
+        // Another missing reply from a SUSPECT member adds no information.
         let is_known = member.status == Status::Suspect && failure == Failure::NoReply;
         if is_known || self.has_contact_since(peer, called_at) {
             return;
@@ -186,7 +190,7 @@ impl Membership {
         self.limit_suspicion(&member.location, timeout);
     }
 
-    /// Lets a SUSPECT member be DOWN after `timeout`, if it would be later.
+    /// Shortens the suspect timeout of a SUSPECT member to at most `timeout` from now.
     pub(super) fn limit_suspicion(&mut self, location: &Location, timeout: Duration) {
         if self.status_of(location) == Some(Status::Suspect) {
             let deadline = self.now.monotonic + timeout;
@@ -194,7 +198,7 @@ impl Membership {
         }
     }
 
-    /// From SUSPECT to DOWN if the connection was refused.
+    /// Returns the time from SUSPECT to DOWN for a member that refused the connection.
     fn refused_suspect_timeout(&self, peer: &Location) -> Duration {
         if self.urgent.contains(peer) {
             config::URGENT_REFUSED_SUSPECT_TIMEOUT
@@ -203,8 +207,8 @@ impl Membership {
         }
     }
 
-    /// Records a sign that this node is the slow one: it was paused, it had to refute a suspicion,
-    /// or none of its helpers replied.
+    /// Records a sign that this node itself is slow: it was paused, it had to refute a suspicion, or
+    /// none of its helpers replied.
     pub(super) fn degrade_health(&mut self) {
         self.local_health = (self.local_health + 1).min(WORST_HEALTH);
     }
@@ -214,7 +218,7 @@ impl Membership {
         self.local_health = self.local_health.saturating_sub(1);
     }
 
-    /// Has a message of `peer` arrived after `time`?
+    /// Returns true if a message from `peer` has arrived after `time`.
     fn has_contact_since(&self, peer: &Location, time: Duration) -> bool {
         self.contacts
             .get(peer)
@@ -235,8 +239,9 @@ impl Membership {
         self.rng.sample(helpers, wanted)
     }
 
-    /// Calls a candidate again later, because it may be starting. After `MAX_ATTEMPTS` it is DOWN,
-    /// with an incarnation that a process there supersedes.
+    /// Schedules another call to a candidate, which may still be starting. After `MAX_ATTEMPTS`
+    /// failures the candidate is recorded as DOWN with incarnation 0, which any real process at that
+    /// location supersedes.
     pub(super) fn on_candidate_failure(&mut self, location: &Location) {
         let Some(attempts) = self.candidates.get_mut(location) else {
             return;
@@ -257,7 +262,7 @@ impl Membership {
         }
     }
 
-    /// Records that a message of `sender` arrived: its process runs.
+    /// Records that a message from `sender` has arrived, which shows that its process is running.
     pub(super) fn record_contact(&mut self, sender: &Location, digest: Option<u64>) {
         if *sender != self.me && self.ring.contains(sender) {
             let at = self.now.monotonic;

@@ -1,5 +1,5 @@
-//! The inputs of the core: what the driver calls when time passes, a call ends, or a message
-//! arrives.
+//! The inputs of the state machine. The driver calls these methods when time passes, a call finishes,
+//! or a message arrives.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use crate::membership::event::EventKind;
 use crate::membership::gossip::Gossip;
 use crate::membership::member::Status;
 
-/// How long it takes at most until all nodes are told that a member is gone. Until then they gossip its record.
+/// The longest time that it takes to tell all nodes that a member was declared gone. Nodes that have
+/// not been told yet keep gossiping its record, so the record is ignored for this long.
 const DECLARING_TIME: Duration = Duration::from_secs(60);
 
 impl Membership {
-    /// Adds a seed: the node calls it until it is live, and again whenever it is not.
+    /// Adds a seed, which the node calls whenever the seed is not a live member.
     pub fn seed(&mut self, now: Now, location: Location) {
         self.advance_to(now);
         self.seeds.entry(location).or_insert(None);
@@ -36,8 +37,8 @@ impl Membership {
         self.take_actions()
     }
 
-    /// When the next tick is needed, by the monotonic clock. May be in the past. Any other input
-    /// can bring it forward.
+    /// Returns the monotonic time at which the next tick is needed. The time may be in the past, and
+    /// any other input can make it earlier.
     pub fn wake_at(&self) -> Duration {
         let queued_probe = self.probe_queue.earliest().filter(|_| self.can_call());
         let lifetime = config::CALL_LIFETIME;
@@ -54,8 +55,8 @@ impl Membership {
         .fold(self.probe_at.min(self.reconnect_at), Duration::min)
     }
 
-    /// Takes the outcome of a call and returns the calls that follow from it. The outcome of a
-    /// call that is not in flight is ignored.
+    /// Handles the outcome of a call, and returns the calls that follow from it. The outcome is ignored
+    /// if the call is not in flight.
     pub fn reply(&mut self, now: Now, token: Token, outcome: Outcome) -> Vec<Action> {
         self.advance_to(now);
         if let Some(call) = self.calls.remove(&token) {
@@ -75,16 +76,17 @@ impl Membership {
         self.take_actions()
     }
 
-    /// Serves an `exchange`: merges the request and returns the reply.
+    /// Handles an incoming `exchange` by merging the request, and returns the reply.
     ///
-    /// It makes no call, so no two nodes can wait for each other; calls that follow are made in
-    /// the next tick. The reply to another network has this network's name and no records.
+    /// This method makes no call, so two nodes can never wait for each other. Any follow-up calls are
+    /// made in the next tick. A node from another cluster gets a reply with this cluster's name and no
+    /// records.
     pub fn on_exchange(&mut self, now: Now, request: Gossip) -> Gossip {
         self.advance_to(now);
         self.on_exchange_request(request)
     }
 
-    /// Takes a call back that the driver could not make, because the process lacks the resources.
+    /// Cancels a call that the driver could not make because the process lacks the resources.
     pub fn lose_call(&mut self, now: Now, token: Token) {
         self.advance_to(now);
         if let Some(call) = self.calls.remove(&token) {
@@ -92,17 +94,19 @@ impl Membership {
         }
     }
 
-    /// Serves the original's `join` and `add`: `location` asks to become a member, or a peer names
-    /// it as one. If it is not live, it is called in the next tick, by `exchange` or, if it does
-    /// not know that, by `get_all`. Only its own reply makes it a member.
+    /// Handles the legacy methods `join` and `add`, by which `location` asks to become a member or a
+    /// peer reports it as one. Unless it is already live, it is called in the next tick with
+    /// `exchange`, or with `get_all` if it does not know that method. It only becomes a member when it
+    /// replies itself.
     pub fn add(&mut self, now: Now, location: Location) {
         self.advance_to(now);
         self.add_candidate(&location);
     }
 
-    /// Serves the original's `remove`: a peer names `location` as gone. A member on the ring
-    /// is probed in the next tick, and stays if it replies. If the location is this node's own,
-    /// all legacy nodes are called, and those that miss this node get an `add`.
+    /// Handles the legacy method `remove`, by which a peer reports that `location` is gone. A member on
+    /// the ring is probed in the next tick, and stays on the ring if it replies. If `location` is this
+    /// node, all legacy nodes are probed, and any of them that does not list this node is sent an
+    /// `add`.
     pub fn remove(&mut self, now: Now, location: Location) {
         self.advance_to(now);
         if location == self.me {
@@ -115,24 +119,25 @@ impl Membership {
         }
     }
 
-    /// Reports a failed call of the layer above. The member is probed in the next tick. If that
-    /// fails and no indirect probe succeeds, it is DOWN after `URGENT_REFUSED_SUSPECT_TIMEOUT` or
-    /// `URGENT_SUSPECT_TIMEOUT`. [`status_of`](Membership::status_of) and the events show the
-    /// result.
+    /// Reports that a call by the service to a member has failed. The member is probed in the next
+    /// tick. If both the direct and the indirect probe fail, the member is DOWN after
+    /// `URGENT_REFUSED_SUSPECT_TIMEOUT` or `URGENT_SUSPECT_TIMEOUT`. The result is visible in
+    /// [`status_of`](Membership::status_of) and in the events.
     pub fn report_unreachable(&mut self, now: Now, location: &Location, failure: Failure) {
         self.advance_to(now);
         if *location != self.me && self.ring.contains(location) {
             self.urgent.insert(location.clone());
             if failure == Failure::NoReply {
-                // A member that is SUSPECT already gets no second indirect probe.
+                // A member that is already SUSPECT gets no second indirect probe, so shorten its
+                // timeout here.
                 self.limit_suspicion(location, self.suspect_timeout(location));
             }
             self.probe_soon(location);
         }
     }
 
-    /// The kernel of this host says that the process of that generation has ended. If the member is
-    /// out of reach, it is not any more, and the others are told.
+    /// Records the local kernel's proof that the process of this generation has exited. If the member
+    /// was out of reach, it now counts as exited, and the other members are told.
     pub fn process_ended(&mut self, now: Now, location: &Location, generation: i64) {
         self.advance_to(now);
         let record = self.table.get(location);
@@ -142,14 +147,15 @@ impl Membership {
         }
     }
 
-    /// From now on a member out of reach is not forgotten until there is proof of its end. Where
-    /// a split stops the layer above, a smaller side would take itself for all members otherwise.
+    /// Makes the node remember members that are out of reach until there is proof that they have
+    /// exited. A service that stops during a network partition needs this. Otherwise the minority side
+    /// would eventually forget the other members and consider itself the whole cluster.
     pub fn keep_out_of_reach(&mut self) {
         self.keeps_out_of_reach = true;
     }
 
-    /// An operator declares a member out of reach gone: its process has ended, or will never return. Its
-    /// record is dropped. False if the member is not out of reach.
+    /// Handles an operator's declaration that a member which is out of reach has exited or will never
+    /// return, and drops the member's record. Returns false if the member is not out of reach.
     pub fn declare_gone(&mut self, now: Now, location: &Location) -> bool {
         self.advance_to(now);
         let is_out_of_reach = self.out_of_reach.contains_key(location);
@@ -159,7 +165,8 @@ impl Membership {
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
         } else if let Some(member) = self.table.get(location).filter(|it| self.has_ended(it)) {
-            // Probes would give it back to older nodes, which ignore the proof.
+            // Stop reporting this member in probes. They would give its record back to nodes of older
+            // releases, which ignore the proof of its exit.
             let untold = (
                 member.incarnation,
                 now.monotonic + self.config.down_retention,
@@ -169,8 +176,9 @@ impl Membership {
         is_out_of_reach
     }
 
-    /// Writes LEFT, which spreads as other rumors do, and at once. The node continues to reply and
-    /// to tick until [`left`](Membership::left). A second call does nothing.
+    /// Marks this node LEFT and immediately starts to spread that record as a rumor. The driver must
+    /// keep serving and ticking until [`left`](Membership::left) returns true. A second call does
+    /// nothing.
     pub fn leave(&mut self, now: Now) -> Vec<Action> {
         self.advance_to(now);
         if self.leaving_since.is_none() {
@@ -184,8 +192,9 @@ impl Membership {
         self.take_actions()
     }
 
-    /// May the process end? True after `LEAVE_LINGER`, as soon as the node is cold because the
-    /// others know, and one `CALL_TIMEOUT` later in any case.
+    /// Returns true once a leaving process may exit. That is the case when `LEAVE_LINGER` has passed
+    /// and the node has become cold because the other members know. If it stays hot, it may exit one
+    /// `CALL_TIMEOUT` later.
     pub fn left(&self, now: Now) -> bool {
         let wait = match self.gossip_at {
             Some(_) => config::LEAVE_LINGER + config::CALL_TIMEOUT,
@@ -195,14 +204,15 @@ impl Membership {
         end.is_some_and(|end| now.monotonic >= end)
     }
 
-    /// Starts a new network with this id, unless it has one already.
+    /// Sets the cluster id, unless the node already has one.
     pub fn found(&mut self, id: &str) {
         if !self.network.contains('/') {
             self.network = format!("{}/{id}", self.network).into();
         }
     }
 
-    /// The first input of a node that waited for its peer: that wait is no pause.
+    /// Starts the protocol's timers. This is the first input after a node has waited for its peer, and
+    /// it keeps that wait from being mistaken for a pause of the process.
     pub fn begin(&mut self, now: Now) {
         self.now = now;
         self.running_since = now.monotonic;
@@ -221,8 +231,8 @@ impl Membership {
         }
     }
 
-    /// Extends all timers by the length of the pause: a timeout that expired during it is no
-    /// evidence against another member.
+    /// Extends all timers by the length of the pause, because a timeout that expired during the pause
+    /// is no evidence against another member.
     fn on_pause(&mut self, length: Duration) {
         self.running_since = self.now.monotonic;
         self.timers.postpone(length);
@@ -232,7 +242,8 @@ impl Membership {
         self.degrade_health();
         self.push_event(&self.me.clone(), EventKind::ProcessPaused(length));
         if length > self.config.down_retention / 2 && !self.is_alone() {
-            // The others may have forgotten that they declared this node down.
+            // The other members may have declared this node down and since forgotten it, in which case
+            // they cannot tell it. Take a new generation to be safe.
             let own = self.own_record();
             self.refute(own.clone(), own.incarnation, true);
         }
@@ -250,8 +261,8 @@ impl Membership {
         }
     }
 
-    /// A call was not made, or nobody knows how it ended. That is no evidence against the peer, but
-    /// indirect probes and candidates must not wait forever.
+    /// Handles a call that was not made or whose outcome is unknown. That is no evidence against the
+    /// peer, but indirect probes and candidates must not wait for the outcome forever.
     fn on_lost_call(&mut self, call: &Call) {
         if let Purpose::PingReq(target) = &call.purpose {
             self.on_ping_req_reply(target, &call.peer, None);

@@ -1,13 +1,17 @@
-//! Legacy nodes, which do not know `exchange`, and candidates.
+//! Handles candidates, and legacy nodes, which do not know the `exchange` method.
 //!
-//! A candidate is a location that another node named by `join`, `add` or `get_all`. It is called
-//! first and becomes a member when it replies. If it does not know `exchange`, it is a legacy
-//! node, and is sent `get_all` instead: the reply is its heartbeat, and its list is compared with
-//! the ring. Differences are corrected by `add` and `remove`, with all members as authorities so
-//! that the legacy node does not forward them. A legacy node cannot write its own record, so
-//! each node that reaches it writes ALIVE for it: the only exception to the rule that a member
-//! alone does. Its generation is 0, which tells all members what it is. When it may have
-//! restarted, its incarnation is raised: the layer above then gives it again what it should have.
+//! A candidate is a location that another node has named in `join`, `add` or `get_all`. This node calls
+//! the candidate, and it becomes a member when it replies.
+//!
+//! A node that does not know `exchange` is a legacy node, and is sent `get_all` instead. The reply
+//! serves as its heartbeat, and the returned list is compared with the ring. Differences are corrected
+//! with `add` and `remove`. These calls list all members as authorities, so that the legacy node does
+//! not forward them.
+//!
+//! A legacy node cannot write its own record, so each node that reaches it marks it ALIVE. This is the
+//! only exception to the rule that only a member marks itself ALIVE. The record has generation 0, by
+//! which all members recognize a legacy node. When a legacy node may have restarted, its incarnation is
+//! raised, so that the service sends it its data again.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +24,8 @@ use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
 use crate::membership::tags::Tags;
 
-/// A legacy node that is said to join, or that lacks this node, may have restarted if its record
-/// is older than this, in milliseconds. Otherwise it has just joined.
+/// When a known legacy node joins again or stops listing this node, it may have restarted. If its
+/// record is younger than this many milliseconds, it is assumed to have only just joined instead.
 const RESTART_AGE: i64 = 2_000;
 
 impl Membership {
@@ -43,7 +47,8 @@ impl Membership {
         }
     }
 
-    /// Takes the outcome that the peer does not know the method: it may be a legacy node.
+    /// Handles a call that failed because the peer does not know the method, and so may be a legacy
+    /// node.
     pub(super) fn on_unknown_method(&mut self, call: &Call) {
         match &call.purpose {
             Purpose::PingReq(target) => self.on_ping_req_reply(target, &call.peer, None),
@@ -60,7 +65,7 @@ impl Membership {
         }
     }
 
-    /// Takes the list of a legacy node, and corrects it.
+    /// Handles the member list of a legacy node, and sends the node corrections.
     pub(super) fn on_legacy_reply(&mut self, peer: &Location, listed: &[Location]) {
         self.candidates.remove(peer);
         self.recover_health();
@@ -84,7 +89,8 @@ impl Membership {
         }
     }
 
-    /// Removes this node from the lists of all legacy nodes: there may be no other node to do it.
+    /// Removes this node from the lists of all legacy nodes, because there may be no other node left to
+    /// do it.
     pub(super) fn notify_legacy_of_leave(&mut self) {
         let legacy: Vec<Location> = self.table.legacy().iter().cloned().collect();
         let me = self.me.clone();
@@ -132,7 +138,7 @@ impl Membership {
             .ring
             .iter()
             .filter(|l| !listed.contains(l) && *l != peer);
-        // As many as calls are allowed; the next probe sends the rest.
+        // Send only as many calls as are allowed. The next probe sends the rest.
         let unlisted: Vec<Location> = unlisted.take(config::MAX_CALLS).cloned().collect();
         if !unlisted.is_empty() {
             self.probe_later(peer, COMPARE_AFTER);
@@ -141,7 +147,8 @@ impl Membership {
             if !self.can_call() {
                 return;
             }
-            // The peer may hold older values of the keys that it hands over to it now.
+            // The peer will now hand over keys to this location, and its values may be outdated. Treat
+            // a legacy receiver as restarted, so that it is sent the current values again.
             self.note_legacy_restart(&location);
             let request = Request::Add(location, self.ring.iter().cloned().collect());
             self.call(peer, Purpose::LegacyNotify, request);

@@ -1,4 +1,4 @@
-//! Merging: what a node does with the records that arrive in an `exchange`.
+//! Merges the records that arrive in an `exchange`.
 
 use std::sync::Arc;
 
@@ -14,13 +14,14 @@ use crate::membership::table::Merge;
 /// What the merge of one gossip changed.
 #[derive(Default)]
 struct MergeResult {
-    /// A record of the table was added or replaced.
+    /// True if a record in the table was added or replaced.
     learned: bool,
     /// Locations whose records are newer here than in the gossip.
     newer: Vec<Location>,
 }
 
-/// Can these be names of one network? One without an id fits all of its service type.
+/// Returns true if both names can refer to the same cluster. A name without an id matches every cluster
+/// of the same service type.
 pub fn networks_fit(one: &str, other: &str) -> bool {
     let parts = |name| str::split_once(name, '/').unwrap_or((name, ""));
     let ((name, id), (other_name, other_id)) = (parts(one), parts(other));
@@ -43,13 +44,14 @@ impl Membership {
         }
     }
 
-    /// Can a node of `network` be a member of this node's? One without an id fits all of its name.
+    /// Returns true if a node whose cluster name is `network` can be a member of this node's cluster. A
+    /// name without an id matches every cluster of the same service type.
     pub fn fits_network(&self, network: &str) -> bool {
         networks_fit(&self.network, network)
     }
 
-    /// Does a gossip of `network` belong to this node's? A node without an id takes the first one
-    /// that it hears.
+    /// Returns true if gossip from the cluster `network` belongs to this node's cluster. A node that
+    /// has no cluster id yet adopts the first id that it receives.
     fn accept_network(&mut self, network: &Arc<str>) -> bool {
         let fits = self.fits_network(network);
         if fits && network.len() > self.network.len() {
@@ -58,7 +60,7 @@ impl Membership {
         fits
     }
 
-    /// Takes the reply to an `exchange`.
+    /// Handles the reply to an `exchange`.
     pub(super) fn on_exchange_reply(&mut self, call: Call, reply: Gossip) {
         if !self.accept_network(&reply.network) {
             self.report_foreign_network(&call.peer, &reply.network);
@@ -68,7 +70,8 @@ impl Membership {
         let digest_before = self.digest();
         let result = self.merge_gossip(&reply);
         if was_alone && call.full {
-            // A node that joins learns what all others know: only its own record is a rumor.
+            // The other members already know the records that a joining node learns, so it only spreads
+            // its own record.
             self.rumors = vec![self.me.clone()];
         }
         self.record_contact(&reply.sender, Some(reply.digest));
@@ -84,16 +87,16 @@ impl Membership {
         } else {
             self.recover_health();
         }
-        // Useful gossip is followed by more of it. And records that changed here during the call
-        // were not in the request.
+        // Different digests need no push-pull in two cases. Useful gossip is followed by more gossip
+        // anyway, and records that changed here during the call could not have been in the request.
         let is_explained = is_gossip && is_useful || digest_before != call.digest;
         if reply.digest != self.digest() && !call.full && !is_explained {
             self.push_pull(&call.peer);
         }
     }
 
-    /// The node at `call.peer` uses another location for itself: `call.peer` is an alias, or
-    /// another node has taken over the address.
+    /// Handles a reply whose sender differs from the location that was called. Either `call.peer` is an
+    /// alias, or another node has taken over the address.
     fn on_other_sender(&mut self, call: &Call, sender: Location) {
         if let Some(advertised) = self.seeds.get_mut(&call.peer) {
             *advertised = Some(sender);
@@ -104,7 +107,8 @@ impl Membership {
         }
     }
 
-    /// Another node answers at the location of a member.
+    /// Handles a reply from a different node at a member's location, which proves that the member has
+    /// exited.
     fn on_replaced(&mut self, call: &Call) {
         self.on_failure(call, Failure::Refused);
         self.on_proof(&call.peer);
@@ -130,7 +134,8 @@ impl Membership {
             match merged {
                 Ok(Merge::Applied(before)) => {
                     result.learned = true;
-                    // Otherwise nodes that restart would return a tombstone to each other forever.
+                    // Expire a new tombstone when the sender does. Otherwise nodes that restart would
+                    // pass it back and forth forever.
                     if let (None, Some(left)) = (before, gossip.forget_in.get(&member.location)) {
                         let at = self.now.monotonic + *left;
                         self.timers.shorten(&member.location, at);
@@ -144,7 +149,8 @@ impl Membership {
         result
     }
 
-    /// The sender of this record has proof that the process has ended. Returns whether that is news.
+    /// Accepts the sender's proof that this member's process has exited. Returns true if this node did
+    /// not know.
     fn take_proof(&mut self, member: &Member) -> bool {
         let known = self.table.get(&member.location);
         let is_same = |known: &Member| known.generation == member.generation;
@@ -178,9 +184,9 @@ impl Membership {
             return Err(RejectReason::TableFull);
         }
         if known.is_some_and(|known| member.was_declared_down(known)) {
-            // The member refuted a suspicion or leaves, and does not know that it was declared
-            // down since. The others continued without it, so it must return with a new
-            // generation, even if only to leave.
+            // The member has refuted a suspicion or is leaving, and does not know that it has since
+            // been declared down. The other members have continued without it, so it must return with a
+            // new generation, even if it only wants to leave.
             self.apply(member.with_status(Status::Down));
             return Ok(Merge::Stale);
         }
@@ -197,15 +203,17 @@ impl Membership {
         Ok(merged)
     }
 
-    /// Compares a record of this node with its own, and refutes it if it is larger.
+    /// Compares a received record about this node with the node's own record, and refutes the received
+    /// record if it is larger.
     fn merge_own(&mut self, received: &Member) -> Result<Merge, RejectReason> {
         let own = self.own_record();
         if *received == own {
             return Ok(Merge::Unchanged);
         }
         if received.supersedes(&own) || own.was_declared_down(received) {
-            // Twice the limit of other records: a record that others accept must be refutable.
-            // Not one that this node has withdrawn: the others drop it too, and would reject the refutation.
+            // Allow twice the usual clock skew, because this node must be able to refute any record
+            // that other nodes accept. The exception is a record that this node has withdrawn: the
+            // other nodes drop that record too, and would reject the refutation.
             if received.incarnation > self.max_incarnation(if self.was_ahead { 1 } else { 2 }) {
                 return Err(RejectReason::ClockSkew);
             }
@@ -220,9 +228,9 @@ impl Membership {
         Ok(Merge::Stale)
     }
 
-    /// Writes ALIVE, or LEFT if this node leaves, with an incarnation above `refuted`. If this node
-    /// `was_removed` from the rings of others, it gets a new generation: it has missed what they
-    /// did since.
+    /// Announces this node's status (ALIVE, or LEFT if it is leaving) with an incarnation above
+    /// `refuted`. If the node `was_removed` from the rings of other members, it also takes a new
+    /// generation, because it has missed what they did in the meantime.
     pub(super) fn refute(&mut self, own: Member, refuted: i64, was_removed: bool) {
         let incarnation = self.now.unix_millis.max(refuted + 1);
         let generation = if was_removed {
@@ -238,9 +246,9 @@ impl Membership {
         self.push_event(&self.me.clone(), EventKind::Refuted(incarnation));
     }
 
-    /// The driver has set the time. Drops the records that are too far ahead of it. This node gets a
-    /// new generation if its own is among them, or if it `is_starting`: a generation tells when a
-    /// process became a member.
+    /// Handles a change of the cluster time by dropping the records that are now too far in the future.
+    /// This node takes a new generation if its own record is too far ahead. It also does so if it
+    /// `is_starting`, because a generation must show when the process became a member.
     pub(crate) fn on_time_set(&mut self, now: Now, is_starting: bool) {
         self.now.unix_millis = now.unix_millis;
         let (own, limit) = (self.own_record(), self.max_incarnation(1));
@@ -257,7 +265,8 @@ impl Membership {
         }
         self.was_ahead |= own.incarnation > limit;
         if is_starting || own.incarnation > limit {
-            // Members that have a larger record send it, and it is refuted.
+            // If a member still has a larger record of this node, it will send that record, and this
+            // node will refute it.
             self.table.forget(&own.location);
             self.apply(Member {
                 incarnation: now.unix_millis,
@@ -268,7 +277,8 @@ impl Membership {
         }
     }
 
-    /// The largest incarnation that is accepted: `times` the allowed clock skew ahead.
+    /// Returns the largest acceptable incarnation, which is the current time plus `times` the allowed
+    /// clock skew.
     fn max_incarnation(&self, times: i64) -> i64 {
         let skew = config::MAX_CLOCK_SKEW.as_millis() as i64;
         let now = self.now.unix_millis;

@@ -1,4 +1,4 @@
-//! The queries: what the driver and the layer above can read.
+//! The read-only queries that the driver and the service use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,87 +8,91 @@ use crate::location::Location;
 use crate::membership::member::{Member, Status};
 
 impl Membership {
-    /// The location of this node.
+    /// Returns the location of this node.
     pub fn me(&self) -> &Location {
         &self.me
     }
 
-    /// The name of this node's network: its service type and, behind a slash, its id. A node that
-    /// has not joined yet has no id, nor has one that was never called by one with an id.
+    /// Returns the cluster name, which is the service type followed by a slash and the cluster id. The
+    /// id is missing until the node has started a cluster or heard from a node that has an id.
     pub fn network(&self) -> &Arc<str> {
         &self.network
     }
 
-    /// The incarnation with which this node became a member: when it started, or when it returned
-    /// after others had declared it down.
+    /// Returns the incarnation with which this node became a member, either when it started or when it
+    /// returned after being declared down.
     pub fn generation(&self) -> i64 {
         self.own_record().generation
     }
 
-    /// All records, sorted by location: live members including this node, and tombstones.
+    /// Returns all records, sorted by location. They include this node, the other live members, and
+    /// tombstones.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.table.iter()
     }
 
-    /// The members on the ring, sorted, each with its generation: ALIVE and SUSPECT ones, and DOWN
-    /// ones in grace.
+    /// Returns the members on the ring with their generations, sorted by location. These are the ALIVE
+    /// and SUSPECT members, and DOWN members in their grace period.
     pub fn live(&self) -> impl Iterator<Item = (&Location, i64)> {
         let records = self.ring.iter().filter_map(|l| self.table.get(l));
         records.map(|member| (&member.location, member.generation))
     }
 
-    /// The number of members on the ring.
+    /// Returns the number of members on the ring.
     pub fn size(&self) -> usize {
         self.ring.len()
     }
 
-    /// Is this location on the ring?
+    /// Returns true if this location is on the ring.
     pub fn is_on_ring(&self, location: &Location) -> bool {
         self.ring.contains(location)
     }
 
-    /// The sum of the live records' digests. Nodes with equal digests have equal live members.
+    /// Returns the sum of the digests of all live records. Nodes with equal digests know the same live
+    /// members.
     pub fn digest(&self) -> u64 {
         self.table.digest()
     }
 
-    /// The status of a location. None if it has no record.
+    /// Returns the status of a location, or `None` if there is no record for it.
     pub fn status_of(&self, location: &Location) -> Option<Status> {
         self.table.get(location).map(|member| member.status)
     }
 
-    /// The last message of a member on the ring. None if there was none yet.
+    /// Returns details of the last message from a member on the ring, or `None` if no message has
+    /// arrived yet.
     pub fn contact(&self, location: &Location) -> Option<Contact> {
         self.contacts.get(location).copied()
     }
 
-    /// The members that do not reply to this node, but to the other one.
+    /// Returns each member that this node cannot reach directly, together with a helper that can reach
+    /// it.
     pub fn cut_links(&self) -> impl Iterator<Item = (&Location, &Location)> {
         self.cut_links.iter()
     }
 
-    /// The DOWN members that may be running, on the other side of a split: each with the time since
-    /// when it is DOWN here, by this node's monotonic clock.
+    /// Returns the DOWN members that may be running on the other side of a network partition. Each
+    /// member comes with the monotonic time at which this node marked it DOWN.
     pub fn out_of_reach(&self) -> impl Iterator<Item = (&Location, Duration)> {
         self.out_of_reach
             .iter()
             .map(|(location, since)| (location, *since))
     }
 
-    /// Is the member at this location of the ring a legacy node?
+    /// Returns true if this location is on the ring and is a legacy node.
     pub fn is_legacy(&self, location: &Location) -> bool {
         let record = self.table.get(location).filter(|member| member.is_legacy());
         record.is_some() && self.ring.contains(location)
     }
 
-    /// Are there live members, all of them legacy nodes, and no location that may turn out to be
-    /// one of ours?
+    /// Returns true if there are other live members, all of them are legacy nodes, and no candidate is
+    /// waiting to be probed that could turn out not to be a legacy node.
     pub fn has_only_legacy_peers(&self) -> bool {
         let ours = self.live().filter(|(_, generation)| *generation != 0);
         self.ring.len() > 1 && ours.count() < 2 && self.candidates.is_empty()
     }
 
-    /// In what time the record of a member that is off the ring is forgotten.
+    /// Returns the time left until the record of a member that is off the ring is dropped.
     pub(super) fn time_to_forget(&self, location: &Location) -> Option<Duration> {
         let time = self.timers.get(location);
         let time = time.filter(|_| !self.ring.contains(location))?;

@@ -1,4 +1,4 @@
-//! The events that the driver takes: ring changes, and what is logged.
+//! Queues the events that the driver takes, which are ring changes and notices for the log.
 
 use std::mem;
 use std::sync::Arc;
@@ -9,18 +9,21 @@ use crate::membership::config;
 use crate::membership::event::{Event, EventKind, RejectReason};
 use crate::membership::tags::Tags;
 
-/// Senders whose last report is remembered. Further senders are not reported.
+/// The maximum number of senders whose last report is remembered. Problems with further senders are not
+/// reported.
 const MAX_REPORTED_SENDERS: usize = 1_000;
 
 impl Membership {
-    /// Returns and removes the events since the last call, in order. The driver takes them after
-    /// every method that takes `&mut self`, so there are few for each record of a gossip.
+    /// Takes the events since the last call, oldest first. The driver calls this after every method
+    /// that takes `&mut self`, so the queue holds at most a few events for each record of one gossip
+    /// message.
     pub fn events(&mut self) -> Vec<Event> {
         mem::take(&mut self.pending_events)
     }
 
-    /// Has a member left since the last call? One that was not on the ring here causes no event, but
-    /// its process runs, and the layer above may have to answer it.
+    /// Returns true if a member has left since the last call. A leaving member that was not on this
+    /// node's ring causes no event, but its process is still running, and the service may have to
+    /// answer it.
     pub(crate) fn take_new_leaver(&mut self) -> bool {
         mem::take(&mut self.has_new_leaver)
     }
@@ -34,7 +37,7 @@ impl Membership {
         });
     }
 
-    /// Reports that the node at `location` belongs to another network.
+    /// Reports that the node at `location` belongs to another cluster.
     pub(super) fn report_foreign_network(&mut self, location: &Location, network: &Arc<str>) {
         self.report_once(location, EventKind::ForeignNetwork(network.clone()));
     }
@@ -44,7 +47,7 @@ impl Membership {
         self.report_once(sender, EventKind::GossipRejected(reason));
     }
 
-    /// Reports one event of a sender in each `REPORT_INTERVAL`.
+    /// Reports an event, but at most one for each sender in each `REPORT_INTERVAL`.
     fn report_once(&mut self, sender: &Location, kind: EventKind) {
         let now = self.now.monotonic;
         while self.reported.pop_due(now).is_some() {}

@@ -1,4 +1,4 @@
-//! The schedule: when a node gossips, probes and reconnects, and with which members.
+//! Decides when a node gossips, probes and reconnects, and which members it calls.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -12,22 +12,22 @@ use crate::membership::config;
 use crate::membership::member::Status;
 use crate::membership::rng::Rng;
 
-/// Seeds that a node calls at once while it knows no other member. 3: one of them is likely to
-/// run.
+/// The number of seeds that a node calls at once while it knows no other member. At least one of them
+/// is likely to be running.
 const JOIN_FANOUT: usize = 3;
 
 /// DOWN members that are called in one `RECONNECT_INTERVAL`.
 const MAX_RECONNECTS: usize = 4;
 
-/// How long after a change of the ring, or a correction, the lists of legacy nodes are compared
-/// with it. The original takes that long to pass a change on.
+/// The delay between a ring change or a correction and the next check of the legacy nodes' member
+/// lists. Legacy nodes need this long to pass a change on.
 pub(super) const COMPARE_AFTER: Duration = Duration::from_millis(300);
 
-/// Nodes that compare the list of one legacy node after a change, on average.
+/// The average number of nodes that check the member list of one legacy node after a change.
 const COMPARERS: f64 = 3.0;
 
 impl Membership {
-    /// Starts gossip, or continues it: a record has changed.
+    /// Starts or prolongs gossip after a record has changed.
     pub(super) fn become_hot(&mut self) {
         self.useless_exchanges = 0;
         if self.gossip_at.is_none() {
@@ -60,7 +60,7 @@ impl Membership {
         let ours = self.ring.iter().filter(|peer| !legacy.contains(*peer));
         let ours: Vec<Location> = ours.cloned().collect();
         for _ in 0..config::GOSSIP_FANOUT {
-            // A quarter of the calls is kept for probes and what follows from them.
+            // Reserve a quarter of the calls for probes and their follow-up calls.
             let may_gossip = self.calls.len() < config::MAX_CALLS * 3 / 4;
             let peer = self.rng.choose(&ours).filter(|_| may_gossip);
             if !peer.is_some_and(|peer| self.exchange_with(peer, Purpose::Gossip)) {
@@ -69,7 +69,8 @@ impl Membership {
         }
     }
 
-    /// Probes the successor or the next member of the round, by turns, if a probe is due.
+    /// If a probe is due, probes either the successor or the next member of the round, alternating
+    /// between them.
     pub(super) fn probe(&mut self) {
         if self.probe_at > self.now.monotonic {
             return;
@@ -78,11 +79,12 @@ impl Membership {
         self.probed_round_robin = !self.probed_round_robin;
         let peers = if self.probed_round_robin {
             let next = next_of_round(&mut self.probe_round, &self.ring, &self.me, &mut self.rng);
-            // The only other member is probed as the successor.
+            // With only one other member, probing the successor is enough.
             [next.filter(|_| self.ring.len() > 2), None]
         } else {
-            // Among many legacy nodes, those of ours would hear each other too rarely: a node that
-            // hears none of ours for two seconds takes itself for isolated.
+            // Also probe the next member that is not a legacy node. Among many legacy nodes, the other
+            // nodes would otherwise hear from each other too rarely, and a node considers itself
+            // isolated after two seconds without such contact.
             let legacy = self.table.legacy();
             [
                 successor(&self.ring, &self.me, |_| true),
@@ -113,8 +115,9 @@ impl Membership {
         }
     }
 
-    /// DOWN members whose successor this node is. It calls them in every interval: a process that starts
-    /// there without a peer waits for one interval before it starts another network.
+    /// Picks DOWN members whose successor is this node. They are called in every reconnect interval,
+    /// because a process that starts at such a location without a peer waits only one interval before
+    /// it starts a new cluster.
     fn down_predecessors(&mut self) -> Vec<Location> {
         let is_ours = |peer: &Location| !self.table.legacy().contains(peer);
         let down = self
@@ -131,8 +134,9 @@ impl Membership {
         self.rng.sample(mine, MAX_RECONNECTS / 2)
     }
 
-    /// Further DOWN members that this node calls now. On average one node of ours calls each, in
-    /// a network of any size. A legacy node that returns calls nobody, so two call it.
+    /// Picks further DOWN members to call now. On average each DOWN member is called by one node,
+    /// regardless of the cluster size. A legacy node is called by two nodes, because it does not call
+    /// anyone when it returns.
     fn sample_down(&mut self) -> Vec<Location> {
         let down = self
             .table
@@ -167,8 +171,8 @@ impl Membership {
         }
     }
 
-    /// Queues a probe of `location` for the next tick. False if the queue is full: then only the
-    /// schedule probes the location, if it is a member.
+    /// Queues a probe of `location` for the next tick. Returns false if the queue is full, in which
+    /// case a member is only probed by the regular schedule.
     pub(super) fn probe_soon(&mut self, location: &Location) -> bool {
         self.probe_later(location, Duration::ZERO)
     }
@@ -180,12 +184,13 @@ impl Membership {
         self.probe_queue.add(location, time, limit)
     }
 
-    /// The interval, up to a twentieth longer or shorter, so that nodes do not act in step.
+    /// Returns the interval changed at random by up to 5 %, so that nodes do not act in lockstep.
     fn jitter(&mut self, interval: Duration) -> Duration {
         interval.mul_f64(0.95 + 0.1 * self.rng.fraction())
     }
 
-    /// The ring has changed: a few of our nodes ask each legacy node soon whether it knows.
+    /// Schedules a check of the legacy nodes' member lists after a ring change. Only a few randomly
+    /// chosen nodes check each legacy node.
     pub(super) fn compare_legacy_soon(&mut self) {
         let legacy: Vec<Location> = self.table.legacy().iter().cloned().collect();
         for peer in &legacy {
@@ -196,7 +201,8 @@ impl Membership {
     }
 }
 
-/// The next wanted member after `location`; after the last one, the first. Never `location` itself.
+/// Returns the first wanted member after `location`, wrapping around at the end. Never returns
+/// `location` itself.
 fn successor(
     ring: &BTreeSet<Location>,
     location: &Location,

@@ -1,7 +1,7 @@
-//! `Timers`: at most one deadline for each location.
+//! `Timers` holds at most one deadline for each location.
 //!
-//! There are as many as there are suspects or tombstones: some at most times, some thousands after
-//! a large failure. So the earliest one is looked for, which takes microseconds then.
+//! There is one deadline for each suspect or tombstone, so usually a few, and a few thousand after a
+//! large failure. A linear search for the earliest deadline takes only microseconds even then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,15 +27,16 @@ impl Timers {
         self.0.insert(location.clone(), time);
     }
 
-    /// Moves the location's deadline forward to `time`. Does nothing if it has no later one.
+    /// Moves the location's deadline to `time` if that is earlier. Does nothing if the location has no
+    /// deadline.
     pub fn shorten(&mut self, location: &Location, time: Duration) {
         if let Some(deadline) = self.0.get_mut(location) {
             *deadline = time.min(*deadline);
         }
     }
 
-    /// Sets the location's deadline to `time`, unless it has an earlier one. False if it has none
-    /// and `limit` others have.
+    /// Sets the location's deadline to `time`, unless it already has an earlier deadline. Returns false
+    /// if the location is new and there are already `limit` deadlines.
     pub fn add(&mut self, location: &Location, time: Duration, limit: usize) -> bool {
         let has_space = self.len() < limit || self.0.contains_key(location);
         if has_space {

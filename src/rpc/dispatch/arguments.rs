@@ -1,10 +1,10 @@
-//! `Arguments`: one call as generated code reads it, with the type of every value checked.
+//! `Arguments` presents one call to the generated code, and checks the type of every value.
 //!
-//! Generated Rust code does not compare the type of a field or an element with the expected
-//! one: it would read the bytes of a number as a string, and the rest as the next call. Here
-//! such a value is an error before any of it is read. It is not skipped, because a write whose
-//! value had another type would then delete the key. After an error the rest of the call can be
-//! skipped, because what remains of it is known, so the connection stays usable.
+//! Generated Rust code does not check that a field or element has the expected type. It would read the
+//! bytes of a number as a string, and the remaining bytes as the next call. `Arguments` returns an
+//! error for such a value before reading any of it. The value is not silently skipped, because a write
+//! without a value would delete the key. `Arguments` also tracks which parts of the call are unread, so
+//! that they can be skipped after an error and the connection stays usable.
 
 use thrift::protocol::{
     TFieldIdentifier, TInputProtocol, TListIdentifier, TMapIdentifier, TMessageIdentifier,
@@ -17,11 +17,11 @@ use crate::rpc::message::{Input, MAX_LIST};
 /// A struct or container that is being read.
 struct Open {
     is_struct: bool,
-    /// The types of the values that come next: of a struct, that of the field whose head was read.
-    /// Those of a map alternate between two: with an even number left the next one is a key, of
-    /// the first type.
+    /// The types of the next values. For a struct, both are the type of the field whose header was just
+    /// read. For a map they are the key type and the value type, and the next value is a key if an even
+    /// number of values is left.
     types: [TType; 2],
-    /// How many values are left; of a struct, in the field.
+    /// The number of values left in the container, or in the current field of a struct.
     left: usize,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Arguments<'a> {
     header: Option<TMessageIdentifier>,
     /// What is being read, outermost first. The arguments are one struct.
     open: Vec<Open>,
-    /// A value could not be read to its end, so what follows cannot be interpreted.
+    /// True if a value could not be read completely, so that the following bytes cannot be interpreted.
     is_lost: bool,
 }
 
@@ -51,10 +51,10 @@ impl Arguments<'_> {
         }
     }
 
-    /// Skips what was not read of the call, so that the next one can be read.
+    /// Skips the unread rest of the call, so that the next call can be read.
     ///
     /// # Errors
-    /// The end of the call is not known, or does not arrive.
+    /// Fails if the end of the call cannot be found or does not arrive.
     pub fn skip_rest(mut self) -> thrift::Result<()> {
         if self.is_lost {
             return Err(invalid(
@@ -66,7 +66,7 @@ impl Arguments<'_> {
                 self.input.skip(open.types[left % 2])?;
             }
             if open.is_struct {
-                // The rest of a struct is read as one that begins here.
+                // Skip the remaining fields as if they were a new struct that begins here.
                 self.input.read_struct_end()?;
                 self.input.skip(TType::Struct)?;
             }
@@ -93,12 +93,12 @@ impl Arguments<'_> {
         self.head(read)
     }
 
-    /// Reads something that is not a value.
+    /// Reads from the input without a type check, and records a failure in `is_lost`.
     fn head<T>(&mut self, read: impl FnOnce(&mut Input) -> thrift::Result<T>) -> thrift::Result<T> {
         read(self.input).inspect_err(|_| self.is_lost = true)
     }
 
-    /// Begins a container with that many values of each of its types.
+    /// Begins a container of `size` elements, each of which consists of `values` values.
     fn begin(&mut self, types: [TType; 2], size: i32, values: usize) -> thrift::Result<()> {
         let size = size as usize;
         self.open.push(Open {

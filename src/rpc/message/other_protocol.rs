@@ -1,4 +1,4 @@
-//! Clients that speak another protocol: what is logged, and what they are answered.
+//! Recognizes clients that use the wrong protocol, and builds the log message and the reply for them.
 
 use std::io;
 
@@ -36,7 +36,8 @@ pub fn check(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// The name of the other protocol. None for Thrift's binary one, and if too few bytes tell.
+/// Returns the error message for the protocol that these bytes start. Returns `None` for Thrift's
+/// binary protocol, and if there are too few bytes to tell.
 fn name(bytes: &[u8]) -> Option<&'static str> {
     let head = bytes.first_chunk::<4>()?;
     let number = u32::from_be_bytes(*head);
@@ -46,7 +47,8 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
         b"GET " | b"POST" | b"HEAD" | b"PUT " | b"OPTI" => Some(HTTP),
         [0x82, ..] => Some(COMPACT_BUFFERED),
         b"[1,\"" => Some(JSON),
-        // A strict header, or the length of a frame or of an old header's method name.
+        // The first four bytes are a strict header, the length of a frame, or the length of the method
+        // name in an old-style header.
         _ if number >> 16 == 0x8001 => None,
         _ if rest.starts_with(BINARY) => Some(FRAMED),
         _ if rest.starts_with(COMPACT) => Some(COMPACT_FRAMED),
@@ -55,8 +57,8 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// What a client that sent these first bytes is answered in its own protocol. None if that
-/// protocol has no answer, or the call's header is incomplete.
+/// Builds an error reply in the client's own protocol from the first bytes that it sent. Returns `None`
+/// if no reply is possible in that protocol, or if the call's header is incomplete.
 pub fn answer(bytes: &[u8]) -> Option<Vec<u8>> {
     let name = name(bytes)?;
     let mut reply = Vec::new();

@@ -1,20 +1,19 @@
-//! `ConnectionTable`: the open connections, and which to evict when there are too many.
+//! `ConnectionTable` tracks the open connections, and chooses which to evict when there are too many.
 //!
-//! A full server that rejected new connections would also reject the network's gossip,
-//! which opens a connection for each exchange: idle connections alone could make a node look
-//! dead. So the server accepts every connection and evicts the longest-idle ones.
+//! Gossip opens a new connection for each exchange. If a full server rejected new connections, idle
+//! connections alone could make the node look dead. The server therefore accepts every connection, and
+//! evicts the connections that have been idle longest.
 //!
-//! Age is counted in connections, not in time: how many have come since this one was last
-//! used. To evict a fresh connection, an attacker must first open thousands, all of which
-//! are then older than later ones; a gossip call is over by then. A connection that never
-//! made a call ages twice as fast, so that unused connections go before those that clients
-//! keep open between calls.
+//! The age of a connection is not measured in time, but as the number of connections that have arrived
+//! since it was last used. To evict a fresh connection, an attacker must first open thousands of
+//! others, and a gossip call has finished by then. A connection that has never made a call ages twice
+//! as fast, so unused connections are evicted before connections that clients keep open between calls.
 //!
-//! Finding the oldest looks at all entries. A full table therefore evicts a hundredth of
-//! its limit at once, which makes the cost per new connection small.
+//! Finding the oldest connections requires a scan of all entries. A full table therefore evicts one
+//! percent of its limit at once, which keeps the cost per new connection low.
 //!
-//! The same rule limits the connections of one address. An IPv6 host can use a whole /64
-//! network, so the network counts as one address.
+//! The same rule limits the connections from one address. An IPv6 host can use a whole /64 network, so
+//! that network counts as one address.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -34,15 +33,16 @@ pub(crate) struct ConnectionTable<T> {
 
 struct Entry<T> {
     group: IpAddr,
-    /// The number of the newest connection when this one made its last call; 0: it has made none.
-    /// Written by the connection's own thread.
+    /// The number of the server's newest connection at the time of this connection's last call, or 0 if
+    /// it has made no call. The connection's own thread writes it.
     last_use: Arc<AtomicU64>,
     connection: T,
 }
 
 impl<T> Entry<T> {
-    /// How many connections have come since the last call of this one, which has that `number`;
-    /// twice as many as have come at all if it has made none.
+    /// Returns how many connections have arrived since this connection's last call. If it has made no
+    /// call, returns twice the number that have arrived since it was opened. `number` is this
+    /// connection's own number.
     fn age(&self, number: u64, newest: u64) -> u64 {
         match self.last_use.load(Relaxed) {
             0 => newest.saturating_sub(number) * 2,
@@ -66,7 +66,7 @@ impl<T> ConnectionTable<T> {
         self.entries.len()
     }
 
-    /// Are there no connections?
+    /// Returns true if there are no connections.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -76,7 +76,7 @@ impl<T> ConnectionTable<T> {
         self.entries.values().map(|entry| &entry.connection)
     }
 
-    /// Adds a connection. Its number is larger than those of all before it.
+    /// Adds a connection, whose `number` must be larger than all earlier numbers.
     pub(crate) fn insert(&mut self, number: u64, address: IpAddr, connection: T) -> Arc<AtomicU64> {
         let group = address_group(address);
         let last_use = Arc::new(AtomicU64::new(0));
@@ -102,8 +102,8 @@ impl<T> ConnectionTable<T> {
         Some(entry.connection)
     }
 
-    /// Makes room for connection `number` if there are `max`, in all or from one address:
-    /// removes the oldest hundredth of `max`.
+    /// Makes room for connection `number` if `max` connections are open, either in total or `from` one
+    /// address. Removes and returns the oldest connections, about one percent of `max`.
     pub(crate) fn evict_if_full(
         &mut self,
         number: u64,

@@ -1,4 +1,4 @@
-//! `ServerState`: what the threads of one server share, and the connection that each serves.
+//! `ServerState` holds what a server's threads share, and `Connection` is what each thread serves.
 
 mod eviction;
 
@@ -89,7 +89,7 @@ impl Connection {
         Ok(Some(Stream { tcp, tls }))
     }
 
-    /// Records that a call was served: the connection is idle only from now on.
+    /// Records that a call was served, which resets the connection's age for eviction.
     pub fn record_use(&self) {
         self.last_use.store(self.server.newest(), Relaxed);
     }
@@ -144,13 +144,13 @@ impl ServerState {
         }
     }
 
-    /// Evicts idle connections, for this reason.
+    /// Evicts idle connections, and logs `why` as the reason.
     pub fn evict_idle(&self, why: &str) {
         self.make_room(self.open_connections(), None, format_args!("{why}"));
     }
 
-    /// If `max` connections are open, in all or from one address, closes the longest-idle ones. Their
-    /// threads then end.
+    /// If `max` connections are open, either in total or `from` one address, closes the connections
+    /// that have been idle longest. Their threads then exit.
     fn make_room(&self, max: usize, from: Option<IpAddr>, why: fmt::Arguments<'_>) {
         let evicted = self.open.lock().evict_if_full(self.newest(), max, from);
         let Some(first) = evicted.first() else {
@@ -195,7 +195,7 @@ impl ServerState {
         }
     }
 
-    /// Waits until all connections have ended, for the limits' time at most, then closes the rest.
+    /// Waits for up to the drain timeout until all connections have finished, and then closes the rest.
     pub fn drain(&self) {
         self.stop_reading();
         let mut open = self.open.lock();

@@ -1,7 +1,7 @@
-//! Messages for TLS failures that say what to do.
+//! Turns TLS failures into error messages that say what to do.
 //!
-//! The Thrift crate keeps only the text of a failed read. So each message starts with
-//! [`TLS_MARK`], by which [`Error`](crate::error::Error) recognizes it.
+//! The Thrift crate keeps only the text of a failed read. Each message therefore starts with
+//! [`TLS_MARK`], by which [`Error`](crate::error::Error) recognizes a TLS failure.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 use crate::error::TLS_MARK;
 
-/// The message of a side without TLS that receives TLS.
+/// The error message for a process without TLS that receives TLS data.
 pub(crate) const UNEXPECTED: &str = "TLS is enabled on only one side of this connection: give --tls-cert, --tls-key and \
  --tls-ca to both sides or to neither";
 
-/// The error to report for one of a TLS connection.
+/// Replaces a `rustls` error with a readable message. Other errors are returned unchanged.
 pub(crate) fn describe(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     let Some(failure) = inner else {
@@ -33,7 +33,7 @@ pub(crate) fn describe(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{TLS_MARK}: {message}"))
 }
 
-/// What is wrong with a certificate, to follow its name in a sentence.
+/// Describes what is wrong with a certificate, as a phrase that can follow "the certificate".
 pub(crate) fn certificate_problem(error: &CertificateError) -> String {
     use CertificateError::{BadSignature, InvalidPurpose, InvalidPurposeContext, UnknownIssuer};
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
@@ -46,7 +46,8 @@ pub(crate) fn certificate_problem(error: &CertificateError) -> String {
          client authentication, and a client certificate must allow client authentication"
                 .into()
         }
-        // rustls has no variant for it, and does not export the type of the cause.
+        // `rustls` has no variant for this error and does not export the type of its cause, so compare
+        // the text.
         CertificateError::Other(cause) if cause.to_string() == "UnsupportedCertVersion" => {
             "uses X.509 version 1, but version 3 is required: reissue it with an extension, \
              for example with `openssl x509 -req -extfile`"
@@ -56,7 +57,7 @@ pub(crate) fn certificate_problem(error: &CertificateError) -> String {
     }
 }
 
-/// Why the peer rejected this side.
+/// Describes why the peer rejected this side of the connection.
 fn alert_message(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateRequired => {

@@ -1,21 +1,21 @@
-//! `Identity`: the certificate that a process shows, and the CA whose certificates it trusts.
+//! [`Identity`] holds the certificate that a process presents and the CA whose certificates it trusts.
 //!
-//! A network has a certificate authority (CA) of its own. Both sides of every connection show
-//! a certificate of that CA over TLS 1.3; any other peer is rejected before it can call
-//! anything.
+//! Each cluster has its own certificate authority (CA). Both sides of every connection present a
+//! certificate from that CA over TLS 1.3. Any other peer is rejected before it can make a call.
 //!
-//! **Names in certificates are not checked.** A node is known by an IP address, and any
-//! member may advertise any address. A process with a certificate of the CA can join as a
-//! node and receive keys, whatever name the certificate has. A name check would exclude
-//! hosts whose addresses change and programs that look for a node at 127.0.0.1, without
-//! adding protection. Therefore the CA must belong to the network alone, not to a whole
-//! company. The *extended key usage* is checked if there is one: a node's must allow server
-//! and client authentication; a client's that allows client authentication only is not
-//! accepted as a node's.
+//! **Names in certificates are not checked.** A node is identified by its IP address, and any member
+//! may advertise any address. A process with a certificate from the CA can join as a node and receive
+//! keys, whatever name its certificate has. Checking names would add no protection, but would lock out
+//! hosts whose addresses change and clients that look for a node at 127.0.0.1. The CA must therefore be
+//! dedicated to the cluster, and must not be a company-wide CA.
 //!
-//! Sessions are not resumed: every connection is judged by the certificate that it shows at
-//! that time. There are no revocation lists: use short-lived certificates, and answer a lost
-//! key with a new CA. Files are read once, at the start.
+//! The *extended key usage* is checked if a certificate has one. A node's certificate must allow both
+//! server and client authentication. A certificate that only allows client authentication is not
+//! accepted for a node.
+//!
+//! TLS sessions are not resumed, so the certificate is verified for every connection. Revocation lists
+//! are not supported. Use short-lived certificates, and switch to a new CA if a private key is
+//! compromised. The files are read once, at startup.
 
 use std::fmt;
 use std::io;
@@ -53,7 +53,7 @@ const EXPIRY_DAYS: u32 = 14;
 
 /// A certificate with its private key, and the trusted CA.
 ///
-/// A cheap handle; clones are the same identity.
+/// Cloning is cheap, and clones refer to the same identity.
 #[derive(Clone)]
 pub struct Identity {
     client: Arc<ClientConfig>,
@@ -63,7 +63,7 @@ pub struct Identity {
     is_client_only: bool,
 }
 
-/// The certificate that this side shows, and how peers check it.
+/// The certificate that this side presents, and a verifier that checks it in the same way as peers do.
 struct OwnCertificate {
     file: PathBuf,
     chain: Vec<CertificateDer<'static>>,
@@ -72,14 +72,14 @@ struct OwnCertificate {
 }
 
 impl Identity {
-    /// Reads three PEM files: the certificate (with intermediates, if any), its private key,
-    /// and the certificate of the CA.
+    /// Loads an identity from three PEM files: the certificate (followed by any intermediate
+    /// certificates), its private key, and the certificate of the CA.
     ///
-    /// Logs a warning about a certificate that peers reject, or will reject within two weeks because
-    /// it expires; a node again once a day.
+    /// Logs a warning if peers will reject the certificate, or if it expires within two weeks. A node
+    /// repeats the warning once a day.
     ///
     /// # Errors
-    /// [`Error::Usage`]: a file cannot be read or has the wrong content.
+    /// [`Error::Usage`] if a file cannot be read or has the wrong content.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Identity, Error> {
         let chain = certificates(certificate)?;
         let private = private_key(key)?;
@@ -136,7 +136,8 @@ impl Identity {
         Ok(())
     }
 
-    /// Makes the handshake as the client of a new connection. Blocks for `timeout` twice at most.
+    /// Performs the client side of the handshake on a new connection. Blocks for at most twice
+    /// `timeout`.
     pub(crate) fn connect(
         &self,
         tcp: Arc<TcpStream>,
@@ -147,7 +148,8 @@ impl Identity {
         TlsStream::handshake(tcp, tls.into(), timeout, timeout)
     }
 
-    /// Makes the handshake as the server. None if the peer closed without sending anything.
+    /// Performs the server side of the handshake. Returns `None` if the peer closed the connection
+    /// without sending anything.
     pub(crate) fn accept(
         &self,
         tcp: Arc<TcpStream>,
@@ -195,14 +197,14 @@ fn server_config(
         .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
-    // Tickets that a oneway dialer leaves unread would reset its connection, and
-    // what it sent might be lost.
+    // Send no session tickets. A client that makes a oneway call would leave them unread, which resets
+    // the connection when it is closed and could lose the call.
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
 impl OwnCertificate {
-    /// Logs now what every peer would report, now or soon.
+    /// Logs a warning if peers reject this certificate now or will reject it soon.
     fn warn_of_problems(&self) {
         let expires = (1..=EXPIRY_DAYS).find(|days| self.problem_in(DAY * *days).is_some());
         let soon = || {
@@ -222,7 +224,8 @@ impl OwnCertificate {
         }
     }
 
-    /// Why peers will reject the certificate after this time, if they will.
+    /// Returns the reason why peers will reject the certificate at `time` from now, or `None` if they
+    /// will accept it.
     fn problem_in(&self, time: Duration) -> Option<String> {
         let (own, intermediates) = self.chain.split_first()?;
         let at = Duration::from_secs(UnixTime::now().as_secs()) + time;
@@ -239,7 +242,8 @@ impl OwnCertificate {
 struct AnyNodeOfCa(Arc<WebPkiServerVerifier>);
 
 impl AnyNodeOfCa {
-    /// Is the certificate valid, but not for a node?
+    /// Returns true if the certificate is valid but does not allow server authentication, which a node
+    /// needs.
     fn is_client_certificate(&self, chain: &[CertificateDer<'_>]) -> bool {
         use CertificateError::{InvalidPurpose, InvalidPurposeContext};
         let Some((own, intermediates)) = chain.split_first() else {
@@ -270,7 +274,7 @@ impl ServerCertVerifier for AnyNodeOfCa {
             .0
             .verify_server_cert(node, intermediates, name, ocsp_response, now)
         {
-            // The name is checked last.
+            // The name is checked last, so this error means that all other checks have passed.
             Err(rustls::Error::InvalidCertificate(
                 NotValidForName | NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),

@@ -1,4 +1,5 @@
-//! TLS 1.3 between all programs of a network: identities, streams, readable errors.
+//! TLS 1.3 between the nodes and clients of a cluster, with identities, streams and readable error
+//! messages.
 
 pub(crate) mod errors;
 pub mod identity;

@@ -1,17 +1,16 @@
-//! `TlsStream`: TLS over one TCP stream, starting with the handshake.
+//! `TlsStream` runs TLS over one TCP stream, including the handshake.
 //!
-//! The Thrift crate's own TLS channels have no limit on the time of a handshake or a write,
-//! and treat the end of a stream without a TLS close alert, as a killed process leaves it,
-//! as an error. So this uses the same `rustls` with this crate's limits. On the wire both
-//! are the same.
+//! The Thrift crate's own TLS channels are not used, because they have no timeout for a handshake or a
+//! write. They also report an error when a stream ends without a TLS close alert, as it does when a
+//! process is killed. This file uses the same `rustls` library with this crate's limits, and the bytes
+//! on the wire are the same.
 //!
-//! One thread at a time uses a connection, for both directions: calls and replies
-//! alternate. The lock on the TLS state lets the reader and the writer share it and is
-//! never contended. Another thread ends the connection by shutting down the TCP stream,
-//! which takes no lock.
+//! Calls and replies alternate, so only one thread at a time uses a connection. The lock on the TLS
+//! state only lets the reader and the writer share that state, and is never contended. Another thread
+//! can end the connection by shutting down the TCP stream, which needs no lock.
 //!
-//! A missing close alert is safe to ignore, because a Thrift message shows by itself
-//! whether it is complete.
+//! A missing close alert is safe to ignore, because the encoding of a Thrift message shows whether it
+//! is complete.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -36,10 +35,11 @@ pub(crate) struct TlsStream {
 }
 
 impl TlsStream {
-    /// Makes the handshake. Blocks for `timeout` plus the stream's own read timeout at most.
+    /// Performs the handshake. Blocks for at most `timeout` plus the stream's own read timeout.
     ///
     /// # Errors
-    /// A side does not trust the other or does not speak TLS; timeout.
+    /// Fails if either side does not trust the other or does not speak TLS, or if the handshake times
+    /// out.
     pub(crate) fn handshake(
         tcp: Arc<TcpStream>,
         mut tls: Connection,
@@ -48,7 +48,8 @@ impl TlsStream {
     ) -> io::Result<Arc<TlsStream>> {
         if let Err(e) = tls.complete_io(&mut Timed::new(&tcp, timeout)) {
             if e.kind() == io::ErrorKind::InvalidData {
-                // The peer was sent an alert.
+                // The peer was sent an alert. Give it time to read the alert before the connection
+                // closes.
                 linger(&tcp, REJECT_TIMEOUT);
             }
             return Err(describe(e));
