@@ -21,7 +21,7 @@
 //!   ring, which copies the points of the remaining nodes and hashes only the new labels.
 //!
 //! Consistent hashing is by Karger et al., "Consistent hashing and random trees", 1997. The
-//! points are those of thrifty-p2p by Adam T. Lindsay, whose ring is based on `hash_ring` by
+//! points are the same as in thrifty-p2p by Adam T. Lindsay, whose ring is based on `hash_ring` by
 //! Amir Salihefendic.
 
 use std::collections::BTreeMap;

@@ -80,7 +80,7 @@ mod tests {
         pending.add(vec![restarted(2), paused()]);
         assert_eq!(pending.dropped, MAX_EVENTS - 1);
         pending.add(vec![paused()]);
-        // The last of the changes before was that of port 1.
+        // The last of the earlier changes was about port 1.
         let expected = [restarted(3), restarted(1), restarted(2), paused()];
         assert_eq!(pending.events, expected);
     }

@@ -22,7 +22,7 @@ impl Timers {
         self.0.get(location).copied()
     }
 
-    /// Sets the location's deadline, and replaces the one it had.
+    /// Sets the location's deadline, replacing any previous deadline.
     pub fn set(&mut self, location: &Location, time: Duration) {
         self.0.insert(location.clone(), time);
     }
