@@ -1,8 +1,23 @@
-//! Which writes must not be executed, because an attempt has had its result already, or may have.
+//! `Deduplicator`: decides whether a primary may execute a write, or whether an earlier attempt prevents that.
 //!
-//! A primary knows what became of the writes of its keys ([`recent_writes`](super::recent_writes)), as
-//! soon as it has copied what it owns. It asks all other nodes in two cases: it still copies its keys, or
-//! the write first went to another process, which may still execute it.
+//! Once a primary has copied its keys, its own [`ResultCache`] has the results of their committed writes, and
+//! a local lookup is enough. The primary also asks all other members in these cases:
+//!
+//! - It is still copying the key, so it may not have received the result yet.
+//! - An earlier attempt went to another process, which may still be executing the write.
+//! - Another node has asked about the write, and that node may be executing it.
+//!
+//! The primary sends `recall_writes` to each member, and the member gives one of these replies for each write:
+//!
+//! | reply | meaning | what the primary does |
+//! |---|---|---|
+//! | `Unfinished` | The write is running or pending, or its result was evicted. | It tells the sender to retry. |
+//! | `Refused` | The write was refused or rolled back. | It returns the refusal. |
+//! | `Done` with a result | The write is committed, or its condition was not met. | It returns the result. |
+//! | `Done` with the default result | The member does not know the write. | It executes the write. |
+//!
+//! If the members give different replies, the reply in the highest row counts. A member that does not reply
+//! counts as `Unfinished`. A write is therefore executed only if every member says that it does not know it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,32 +40,37 @@ use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::writer_of;
 use crate::sys::{Instant, Mutex};
 
-/// How long a call takes at most whose reply is not too late, in milliseconds.
-const CALL_MS: u64 = 2_000;
+/// The longest time that a call can have been in transit if its caller still waits for the reply, in
+/// milliseconds.
+const MAX_TRANSIT_MS: u64 = 2_000;
 
-/// For how long a node asks further coordinators while a peer waits for its reply, in milliseconds.
-const ASKING_MS: u64 = 100;
+/// How long a node keeps asking coordinators about pending writes while a peer waits for its reply to
+/// `recall_writes`, in milliseconds.
+const COORDINATOR_BUDGET_MS: u64 = 100;
 
-/// Peers asked at the same time for what became of a write.
+/// The number of peers that are asked for results at the same time.
 const PARALLEL: usize = 8;
 
-/// What became of recent writes, here or at other nodes. Shared by threads.
+/// Finds the results of recent writes, on this node or on other nodes. Shared between threads.
 pub(crate) struct Deduplicator {
     pub(super) view: Arc<View>,
     pub(super) peers: Arc<Peers>,
     pub(super) storage: Arc<Storage>,
     pub(super) lookup: Arc<Lookup>,
+    /// The results of recent writes, from which retries are answered.
     pub recent: ResultCache,
-    /// The writes that were on disk at the start, here or at other nodes, until it is known whether they
-    /// have taken effect.
+    /// The results that this node or another node read from its disk at startup. They wait here until it is
+    /// known whether their writes took effect.
     pub recovered_writes: ResultCache,
-    /// The network has started again from its disks, and nobody may know writes that began before this
-    /// time of the store's clock. -1 if it has not.
+    /// The time, on the store's clock, at which the cluster was restored from disk, or -1 if it was not. The
+    /// results of writes that started before that time may be lost.
     pub(super) restored_at: AtomicI64,
-    /// Until then this node lacks what an older one, from which it copied keys, knew of recent writes.
+    /// The time, on the store's clock, until which this node asks all members about every write. It is set
+    /// when the node copies keys from a peer whose release cannot transfer results, and is 0 otherwise.
     pub(super) asks_all_until: AtomicU64,
-    /// Peers of a release that does not forget [`skipped`](super::skipped) writes. Held briefly.
-    pub(super) older: Mutex<BTreeSet<NodeId>>,
+    /// The peers that run a release that does not forget [`skipped`](super::skipped) writes. The lock is held
+    /// only briefly.
+    pub(super) older_peers: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Deduplicator {
@@ -69,176 +89,249 @@ impl Deduplicator {
             recovered_writes: ResultCache::default(),
             restored_at: AtomicI64::new(-1),
             asks_all_until: AtomicU64::default(),
-            older: Mutex::default(),
+            older_peers: Mutex::default(),
         })
     }
 
-    /// What other nodes know of those of these writes that this node may not know. Their keys are locked.
-    /// Blocks for one call if there are any.
+    /// Asks the other members about the writes whose results this node may lack, and returns their combined
+    /// replies by write id. A write that no member knows is not in the map.
+    ///
+    /// The caller holds the locks of the keys. If any write is in doubt, this blocks for one call to each peer.
     pub fn ask_peers<'a>(
         &self,
         writes: impl Iterator<Item = (Key<'a>, &'a WriteRequest)>,
     ) -> HashMap<WriteId, WriteReply> {
-        let asked = writes.filter(|(key, request)| {
-            self.is_doubtful(*key, request)
-                && (self.recent.ask_others(request.id, self.started_ms(request))
-                    || self.may_be_undone(*key, request))
-        });
-        self.recall_from_peers(asked.map(|(_, request)| request).collect())
+        let mut asked = Vec::new();
+        for (key, request) in writes {
+            if !self.may_be_known_elsewhere(key, request) {
+                continue;
+            }
+            let is_unknown = self.recent.ask_others(request.id, self.started_ms(request));
+            // A cached result normally makes the question unnecessary. The exception is a result that may be
+            // outdated, because only the peers can report that the write was rolled back.
+            if is_unknown || self.may_have_missed_rollback(key, request) {
+                asked.push(request);
+            }
+        }
+        self.look_up_at_peers(asked)
     }
 
-    /// The reply to a request that must not be executed. `elsewhere` is what peers know.
+    /// Returns the reply to a request that must not be executed, or None if the primary may execute it.
+    /// `peer_replies` is the result of [`ask_peers`](Deduplicator::ask_peers).
     pub fn known_reply(
         &self,
         key: Key<'_>,
         request: &WriteRequest,
-        elsewhere: &HashMap<WriteId, WriteReply>,
+        peer_replies: &HashMap<WriteId, WriteReply>,
     ) -> Option<WriteReply> {
+        // An attempt can be delayed for longer than results are cached. After the deadline, a missing result
+        // therefore proves nothing, and an earlier attempt may have taken effect.
         if Instant::now() >= request.deadline {
-            // An earlier attempt may have had effect.
             return Some(WriteReply::Unfinished);
         }
-        let is_disputed = || elsewhere.get(&request.id).is_some_and(|it| rank(it) > 0);
+        let peer_reply = peer_replies.get(&request.id);
+        let is_disputed = || peer_reply.is_some_and(|reply| rank(reply) > 0);
         match self.recall(request) {
+            // A peer reports a rollback or cannot confirm the result. This node may have missed the rollback,
+            // so returning its own result could acknowledge a write that has no effect.
             WriteStatus::Known(outcome) if !outcome.is_undone && is_disputed() => {
                 Some(WriteReply::Unfinished)
             }
             WriteStatus::Known(outcome) => {
-                // Until its coordinator has finished it, the write may still get a larger version.
-                let is_finished = self.lookup.wait_for_write(key, outcome.version);
-                Some(
-                    match is_finished && self.recall(request) == WriteStatus::Known(outcome) {
-                        true => reply_of(outcome),
-                        false => WriteReply::Unfinished,
-                    },
-                )
-            }
-            WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Unfinished),
-            WriteStatus::Forgotten => Some(WriteReply::Unfinished),
-            // All processes that knew it may have ended.
-            WriteStatus::Unknown => match elsewhere.get(&request.id) {
-                // All owners know what was finished. This was not, so it may have been skipped.
-                Some(WriteReply::Done(outcome))
-                    if !outcome.is_unmet && self.knows_writes(key) && self.has_older_peer() =>
-                {
+                // A replica caches the result while the write is still pending. Until the write commits, it
+                // can be rolled back or get a larger version, so the result is looked up again after the wait.
+                let is_committed = self.lookup.wait_for_write(key, outcome.version);
+                if is_committed && self.recall(request) == WriteStatus::Known(outcome) {
+                    Some(reply_of(outcome))
+                } else {
                     Some(WriteReply::Unfinished)
                 }
-                Some(known) => Some(known.clone()),
-                // It may have run before the network started again.
-                None => {
-                    let restored_at = self.restored_at.load(Relaxed);
-                    let is_old = self.started_ms(request) as i64 <= restored_at;
-                    (request.is_retry && is_old).then_some(WriteReply::Unfinished)
-                }
-            },
+            }
+            // Another attempt is running here, or may be running at the peer that has just asked.
+            WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Unfinished),
+            // The result may have been evicted, so executing the write could apply it a second time.
+            WriteStatus::Forgotten => Some(WriteReply::Unfinished),
+            WriteStatus::Unknown => self.reply_without_local_result(key, request, peer_reply),
         }
     }
 
-    /// What this node knows of a write.
+    /// Returns the reply to a write that is not in this node's cache, or None if the primary may execute it.
+    fn reply_without_local_result(
+        &self,
+        key: Key<'_>,
+        request: &WriteRequest,
+        peer_reply: Option<&WriteReply>,
+    ) -> Option<WriteReply> {
+        match peer_reply {
+            // Every replica knows a committed write. This replica does not know the write, so the write never
+            // committed and may have been skipped. A peer of an older release would still report a success.
+            Some(WriteReply::Done(outcome))
+                if !outcome.is_unmet && self.has_all_results(key) && self.has_older_peer() =>
+            {
+                Some(WriteReply::Unfinished)
+            }
+            Some(reply) => Some(reply.clone()),
+            None => {
+                // No running node knows the write. If it started before the cluster was restored from disk,
+                // an earlier attempt may have taken effect, and every process that knew so has exited.
+                let restored_at = self.restored_at.load(Relaxed);
+                let predates_restore = self.started_ms(request) as i64 <= restored_at;
+                if request.is_retry && predates_restore {
+                    Some(WriteReply::Unfinished)
+                } else {
+                    None
+                }
+            }
+        }
+    }
+
+    /// Looks up the status of a write in this node's result cache.
     pub fn recall(&self, request: &WriteRequest) -> WriteStatus {
         self.recent.recall(request.id, self.started_ms(request))
     }
 
-    /// When the first attempt of a write began, by the store's clock.
+    /// Returns the time, on the store's clock, at which the first attempt of a write started.
     fn started_ms(&self, request: &WriteRequest) -> u64 {
         let started = request.started.saturating_duration_since(self.view.started);
         started.as_millis() as u64
     }
 
-    /// May another node know the write and this one not?
-    fn is_doubtful(&self, key: Key<'_>, request: &WriteRequest) -> bool {
-        let is_open = || self.recall(request) == WriteStatus::AskedFor;
-        request.is_retry || !self.knows_writes(key) || is_open()
+    /// Returns true if another node may know something about the write that this node does not know.
+    fn may_be_known_elsewhere(&self, key: Key<'_>, request: &WriteRequest) -> bool {
+        request.is_retry
+            || !self.has_all_results(key)
+            || self.recall(request) == WriteStatus::AskedFor
     }
 
-    /// May what is known of a write come from an owner that has missed its undo? That follows with the key.
-    fn may_be_undone(&self, key: Key<'_>, request: &WriteRequest) -> bool {
+    /// Returns true if the cached result of a write may come from a replica that missed the write's rollback.
+    fn may_have_missed_rollback(&self, key: Key<'_>, request: &WriteRequest) -> bool {
         let me = writer_of(self.view.routing().me().writer_id().into());
-        !matches!(self.recall(request), WriteStatus::Known(it) if writer_of(it.version) == me)
-            && !self.knows_writes(key)
+        // A node cannot miss the rollback of a write that it coordinated itself. For any other write, the news
+        // of a rollback arrives at the latest with the results that are transferred with the key.
+        let is_own_write = match self.recall(request) {
+            WriteStatus::Known(outcome) => writer_of(outcome.version) == me,
+            _ => false,
+        };
+        !is_own_write && !self.has_all_results(key)
     }
 
-    /// Does this node know what became of the finished writes of the key?
-    fn knows_writes(&self, key: Key<'_>) -> bool {
+    /// Returns true if this node has the results of all recently committed writes of `key`.
+    fn has_all_results(&self, key: Key<'_>) -> bool {
         let until = self.asks_all_until.load(Relaxed);
         self.view.routing().holds(key) && (until == 0 || self.view.clock_ms() >= until)
     }
 
+    /// Returns true if a peer that is not gone is known to keep the results of skipped writes.
     fn has_older_peer(&self) -> bool {
         let routing = self.view.routing();
-        self.older.lock().iter().any(|peer| !routing.is_gone(peer))
+        self.older_peers
+            .lock()
+            .iter()
+            .any(|peer| !routing.is_gone(peer))
     }
 
-    /// Asks all peers what became of these writes. No reply for those that nobody knows.
-    fn recall_from_peers(&self, asked: Vec<&WriteRequest>) -> HashMap<WriteId, WriteReply> {
-        let mut known = HashMap::new();
+    /// Asks all peers for the results of these writes. A write that no peer knows is not in the returned map.
+    fn look_up_at_peers(&self, asked: Vec<&WriteRequest>) -> HashMap<WriteId, WriteReply> {
+        let mut combined = HashMap::new();
         if asked.is_empty() {
-            return known;
+            return combined;
         }
         let peers = self.view.rebalance().peers();
-        let named = asked.iter().map(|request| wire::WriteId {
+        // Each id is sent with the age of its write. A peer whose cache has overflowed needs the age to tell
+        // whether the write is too new to have been evicted.
+        let with_age = |request: &&WriteRequest| wire::WriteId {
             age: Some(request.started.elapsed().as_millis() as i64),
             ..request.id.into()
-        });
-        let wire: Vec<_> = named.collect();
+        };
+        let wire_ids: Vec<_> = asked.iter().map(with_age).collect();
         let ids = asked.iter().map(|request| request.id);
         let replies = parallel_map(&peers, PARALLEL, |peer| {
-            let recalled = self
+            let reply = self
                 .peers
-                .call(peer, |client| client.recall_writes(wire.clone()));
-            recalled.map_err(|e| debug!("writes are not recalled: {e}"))
+                .call(peer, |client| client.recall_writes(wire_ids.clone()));
+            if let Err(e) = &reply {
+                debug!("cannot ask a peer for the results of earlier write attempts: {e}");
+            }
+            reply.ok()
         });
         for reply in replies {
-            let Ok(results) = reply else {
-                // That one may know them.
+            let Some(results) = reply else {
+                // The peer that did not reply may have executed any of these writes, so none may be executed.
                 return ids.map(|id| (id, WriteReply::Unfinished)).collect();
             };
             for (id, result) in ids.clone().zip(results) {
                 let reply = WriteReply::from(result);
-                let is_known = reply != WriteReply::Done(WriteOutcome::default());
-                // Who knows that it was undone, or not finished, knows more than others.
-                if is_known && !matches!(known.get(&id), Some(known) if rank(known) > rank(&reply))
-                {
-                    known.insert(id, reply);
+                // A peer sends the default result for a write that it does not know.
+                if reply == WriteReply::Done(WriteOutcome::default()) {
+                    continue;
+                }
+                // A peer that reports a success may have missed the rollback of the write. Its reply must not
+                // replace the reply of a peer that reports a rollback or an attempt in progress.
+                let is_outranked = combined
+                    .get(&id)
+                    .is_some_and(|known| rank(known) > rank(&reply));
+                if !is_outranked {
+                    combined.insert(id, reply);
                 }
             }
         }
-        known
+        combined
     }
 
-    /// What became of these writes, as far as this node knows, for a peer that executes those that
-    /// nobody knows. Asks the coordinators of those that may not be finished.
+    /// Answers a peer's `recall_writes` call with one reply for each id. The peer will execute the writes that
+    /// no member knows. If a write is pending on this node, the function first asks the write's coordinator.
     pub fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
         let now = self.view.clock_ms();
-        let is_finished = |version| {
-            self.storage.unfinished.keys_at(version).iter().all(|key| {
-                self.view.clock_ms() < now + ASKING_MS
-                    && self.lookup.wait_for_write(Key::new(key), version)
-            })
-        };
-        let recall = |id: wire::WriteId| {
-            let age = id.age.and_then(|age| u64::try_from(age).ok());
-            let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + CALL_MS);
-            let id = id.into();
-            match self.recent.recall_for_peer(id, started, now) {
-                WriteStatus::Unknown | WriteStatus::AskedFor => {
-                    WriteReply::Done(WriteOutcome::default())
-                }
-                known @ WriteStatus::Known(outcome)
-                    if is_finished(outcome.version) && self.recent.recall(id, started) == known =>
-                {
+        let mut replies = Vec::with_capacity(ids.len());
+        for id in ids {
+            replies.push(self.reply_to_peer(id, now));
+        }
+        replies
+    }
+
+    /// Returns the reply for one write of a `recall_writes` call that arrived at the time `now`.
+    fn reply_to_peer(&self, id: wire::WriteId, now: u64) -> WriteReply {
+        // The start of the write must not be estimated too late, or an evicted result would count as unknown.
+        // The estimate therefore includes the transit time, and uses the maximum age if the peer sent no age.
+        let age = id.age.and_then(|age| u64::try_from(age).ok());
+        let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + MAX_TRANSIT_MS);
+        let id = id.into();
+        match self.recent.recall_for_peer(id, started, now) {
+            WriteStatus::Unknown | WriteStatus::AskedFor => {
+                WriteReply::Done(WriteOutcome::default())
+            }
+            WriteStatus::Known(outcome) => {
+                // The result of a pending write can still change, so it is reported only if the write is
+                // committed and the result is still the same afterwards.
+                let is_committed =
+                    self.wait_for_commit(outcome.version, now + COORDINATOR_BUDGET_MS);
+                if is_committed && self.recent.recall(id, started) == WriteStatus::Known(outcome) {
                     reply_of(outcome)
-                }
-                WriteStatus::Known(_) | WriteStatus::Forgotten | WriteStatus::Running => {
+                } else {
                     WriteReply::Unfinished
                 }
             }
-        };
-        ids.into_iter().map(recall).collect()
+            WriteStatus::Forgotten | WriteStatus::Running => WriteReply::Unfinished,
+        }
+    }
+
+    /// Waits for the pending writes that have this version, and returns true if none is left pending. Gives up
+    /// instead of asking a coordinator once the store's clock has reached `deadline_ms`.
+    fn wait_for_commit(&self, version: i64, deadline_ms: u64) -> bool {
+        // The result cache does not store keys, so the pending write has to be found by its version.
+        for key in self.storage.unfinished.keys_at(version) {
+            if self.view.clock_ms() >= deadline_ms {
+                return false;
+            }
+            if !self.lookup.wait_for_write(Key::new(&key), version) {
+                return false;
+            }
+        }
+        true
     }
 }
 
-/// Larger for what counts more of the replies of several peers.
+/// Returns the precedence of a peer's reply. When peers disagree about a write, the highest rank wins.
 fn rank(reply: &WriteReply) -> u8 {
     match reply {
         WriteReply::Unfinished | WriteReply::NotPrimary => 2,
@@ -247,13 +340,12 @@ fn rank(reply: &WriteReply) -> u8 {
     }
 }
 
-/// The reply to another attempt of a write with that outcome.
+/// Returns the reply to a retry of a write that has this result.
 fn reply_of(outcome: WriteOutcome) -> WriteReply {
-    match outcome.is_undone {
-        true => WriteReply::Refused(
-            RefusalKind::Aborted
-                .because("an earlier attempt of this write was refused or rolled back"),
-        ),
-        false => WriteReply::Done(outcome),
+    if outcome.is_undone {
+        let reason = "an earlier attempt of this write was refused or rolled back";
+        WriteReply::Refused(RefusalKind::Aborted.because(reason))
+    } else {
+        WriteReply::Done(outcome)
     }
 }

@@ -1,8 +1,24 @@
-//! A write runs once, however often it is sent.
+//! Deduplication: a write is executed at most once, however often it is sent.
 //!
-//! Its outcome is remembered by its id ([`recent_writes`]), is looked up before each attempt
-//! (`duplicates`), moves with its key ([`transfer`]), and is forgotten if the write was `skipped`.
-//! Calls `cluster`, `storage` and `lookup`.
+//! Clients and nodes resend a write whenever its reply is missing, so several *attempts* of one write can
+//! arrive, even at different primaries. Every attempt carries the same *write id*. A primary that already has
+//! a result for the id returns that result instead of executing the write again.
+//!
+//! The hard part is to make sure that the current primary of a key can always find the result:
+//!
+//! | situation | how the primary finds the result | module |
+//! |---|---|---|
+//! | The retry reaches the same primary. | The primary has cached the result. | [`result_cache`] |
+//! | The primary has died. | Every replica cached the result when it stored the write. | [`result_cache`] |
+//! | The key has moved. | A new replica copies the results after it has copied the keys. | [`transfer`] |
+//! | The cluster has restarted. | The disk keeps the id of the last write of each key. | [`transfer`] |
+//! | The result may be elsewhere. | The primary asks all members before it executes the write. | `deduplicator` |
+//!
+//! If a result may have been lost, the write is not executed again, and the client is told that the outcome
+//! is unknown. The opposite case exists too: a replica can have a cached result for a write that will never
+//! take effect. The module `skipped` removes such results, so that a retry of the write is executed.
+//!
+//! This module calls `cluster`, `storage` and `lookup`.
 
 pub(super) mod deduplicator;
 pub mod result_cache;

@@ -1,17 +1,18 @@
-//! `ResultCache`: what became of recent writes, by their ids, so that none runs twice.
+//! `ResultCache`: the results of recent writes by their write ids, so that no write is executed twice.
 //!
-//! A write has one id in all attempts to bring it to its primary. The primary and every owner that gets a
-//! copy remember the id. An attempt that arrives after another one had effect is answered with the first
-//! result. The idea is that of RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low
-//! Latency", SOSP 2015), with a time instead of acknowledgements to bound the memory: retries stop before
-//! the result is forgotten.
+//! All attempts of a write carry the same id. The primary caches the result under that id, and so does every
+//! replica that stores the write. A later attempt is answered with the cached result. The idea comes from
+//! RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015). RIFL drops a
+//! result when the client acknowledges it. This cache drops a result after a fixed time instead, which is
+//! safe because retries stop before that time is over.
 //!
-//! What became of a write belongs to its key and moves with it: a new owner gets it from the node that
-//! the key is copied from. So each record has the place of its key on the ring.
+//! A result belongs to the key that was written, and it moves with that key: a new replica copies the result
+//! from the node from which it copies the key. Each record therefore includes the key's point on the ring.
 //!
-//! That a condition was not met is remembered too: a late attempt of a write whose caller was told
-//! so must not find the condition met. The primary remembers it; if earlier attempts may have gone
-//! to other processes, all owners do before the caller is told.
+//! The cache also records that the condition of a write was not met. Otherwise a delayed attempt could find
+//! the condition met and succeed after the client was told that the write had failed. Normally only the
+//! primary caches such a result. If earlier attempts may have gone to other processes and the condition can
+//! still become true, all replicas cache the result before the client gets it.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -21,278 +22,327 @@ use crate::sys::{Mutex, MutexGuard};
 
 pub use crate::store::request::{WriteId, WriteIds, WriteOutcome};
 
-/// What became of one write, as it moves with its key.
+/// The result of one write, in the form in which it is transferred to a new replica of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CachedResult {
-    /// Its id.
+    /// The id of the write.
     pub id: WriteId,
-    /// The point of its key.
+    /// The point of the write's key on the ring.
     pub point: u32,
-    /// What became of it.
+    /// The result of the write.
     pub outcome: WriteOutcome,
-    /// How long ago that became known, in milliseconds.
+    /// The number of milliseconds since the write was first entered in the cache.
     pub age_ms: u64,
 }
 
-/// Some of the recent writes.
+/// One page of the results in a cache.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ResultPage {
-    /// What became of them.
+    /// The results on this page.
     pub writes: Vec<CachedResult>,
-    /// Where the next ones start. None after the last ones.
+    /// The position at which the next page starts, or None if this is the last page.
     pub next: Option<u64>,
 }
 
-/// What is known of a write.
+/// What this node knows about a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteStatus {
-    /// Another node has asked for it and may execute it: this one must ask too before it does.
+    /// Another node has asked about the write and may execute it. This node must therefore ask the other
+    /// nodes before it executes the write itself.
     AskedFor,
-    /// It had this outcome, or has it where its copy is not finished yet.
+    /// The write has this result. The result can still change while the write is pending.
     Known(WriteOutcome),
-    /// This node executes it.
+    /// This node is executing the write.
     Running,
-    /// This node has had no part in it during the retention.
+    /// This node has not taken part in the write within the time for which results are cached.
     Unknown,
-    /// It may be one of those that were forgotten early, because there were too many.
+    /// The cache has overflowed since the write started, so its result may have been evicted.
     Forgotten,
 }
 
-/// How long a write is remembered, in milliseconds: longer than any attempt is repeated.
+/// How long a result is cached, in milliseconds. This must exceed `ATTEMPT_LIFETIME_MS`, so that even the
+/// last retry of a write finds the result.
 const RETENTION_MS: u64 = 30_000;
 
-/// The most writes remembered in one shard: a million in all.
+/// The maximum number of writes in one shard. All shards together hold about a million writes.
 const MAX_IN_SHARD: usize = 65_536;
 
-/// Parts of the memory, so that threads rarely meet in one.
+/// The number of separately locked parts of the cache. Sharding keeps threads from waiting for each other.
 const SHARDS: usize = 16;
 
-/// The writes of a shard have numbers below this one.
-const PLACES: u64 = 1 << 48;
+/// The number of positions that are reserved for each shard. Each shard numbers its writes in the order of
+/// their arrival, and the position of a write is `shard * POSITIONS_PER_SHARD + number`.
+const POSITIONS_PER_SHARD: u64 = 1 << 48;
 
-/// The places after all shards.
-pub const END: u64 = SHARDS as u64 * PLACES;
+/// The first position after the last shard.
+pub const END: u64 = SHARDS as u64 * POSITIONS_PER_SHARD;
 
-/// The most writes looked at while a shard is locked, and for one page.
+/// The maximum number of writes that a scan examines each time it locks a shard.
 const LOCKED_SCAN: usize = 512;
+
+/// The maximum number of writes that a scan examines for one page.
 const PAGE_SCAN: usize = 16_384;
 
-/// What became of the writes of the last half minute. Shared by threads. Times are milliseconds
-/// of a clock that never goes back.
+/// The results of the writes of the last 30 seconds. Shared between threads.
+///
+/// All times are milliseconds on a monotonic clock.
 #[derive(Debug, Default)]
 pub struct ResultCache {
-    /// Each is held for one look-up, or for a short scan.
+    /// The lock of a shard is held for one lookup or for a short scan.
     shards: [Mutex<Shard>; SHARDS],
 }
 
 #[derive(Debug, Default)]
 struct Shard {
-    known: HashMap<WriteId, Record>,
-    /// The ids in the order in which they came, with the times.
+    records: HashMap<WriteId, Record>,
+    /// The write ids in the order in which they were added, each with the time from which its age counts.
     order: VecDeque<(u64, WriteId)>,
-    /// How many ids were taken out of that order.
-    taken: u64,
-    /// When the last of those came that were forgotten early.
-    forgot_to: Option<u64>,
+    /// How many ids have been removed from the front of `order`. This is also the number of the first id that
+    /// is left, so the position of a write stays valid when older writes are evicted.
+    evicted: u64,
+    /// The time of the newest write that was evicted early because the shard was full.
+    evicted_early_until: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Record {
-    /// Not unknown or forgotten.
-    recall: WriteStatus,
-    /// The point of the key. 0 for a write that another node has asked for.
+    /// Never `Unknown` or `Forgotten`, because those statuses describe writes that have no record.
+    status: WriteStatus,
+    /// The point of the write's key on the ring. It is 0 while the status is `AskedFor`.
     point: u32,
-    /// Another node has told the same of a finished write.
+    /// Whether this result was also reported for a committed write, through `ResultCache::learn`.
     is_confirmed: bool,
 }
 
 impl ResultCache {
-    /// This node begins to execute a write of a key at that point. False if it does so already, if it has
-    /// learned meanwhile what became of an earlier attempt, or if another node has asked for it since
-    /// this one found out that nobody knows it: one of the two must let it be.
+    /// Marks a write as running on this node, and returns true if the node may execute it. `point` is the
+    /// point of the write's key.
+    ///
+    /// Returns false in three cases: this node is already executing the write, it has meanwhile learned the
+    /// result of an earlier attempt, or another node has asked about the write since this node asked the others.
     pub fn begin(&self, id: WriteId, point: u32, now_ms: u64) -> bool {
         let mut shard = self.shard(id);
-        let may_begin = !shard.known.contains_key(&id);
+        // An `AskedFor` record blocks the write too. Two nodes may have asked each other at the same time and
+        // both heard that the write is unknown. Without this check, both nodes would execute it.
+        let may_begin = !shard.records.contains_key(&id);
         if may_begin {
             shard.record(id, (WriteStatus::Running, point), now_ms, now_ms);
         }
         may_begin
     }
 
-    /// Remembers what became of a write of a key at that point, in place of what was known of it.
+    /// Caches the result of a write, replacing any earlier record of that write. `point` is the point of the
+    /// write's key.
     pub fn record(&self, id: WriteId, point: u32, outcome: WriteOutcome, now_ms: u64) {
         let known = (WriteStatus::Known(outcome), point);
         self.shard(id).record(id, known, now_ms, now_ms);
     }
 
-    /// Takes over what another node knows of a write, unless this one knows more. An owner that was down may
-    /// have missed the undo of a write, so the undo counts.
+    /// Caches a result that another node has reported for a committed write. If this node already has a
+    /// result for the write, only a newer rollback replaces it.
     pub fn learn(&self, write: &CachedResult, now_ms: u64) {
         let mut shard = self.shard(write.id);
-        let known = shard.known.get(&write.id).map(|record| record.recall);
-        let is_news = match known {
+        let status = shard.records.get(&write.id).map(|record| record.status);
+        let is_news = match status {
+            // A replica that was down may have missed the rollback of a write. If it kept its own result, it
+            // would acknowledge a retry although the write has no effect.
             Some(WriteStatus::Known(own)) => {
                 write.outcome.is_undone && write.outcome.version > own.version
             }
-            known => matches!(known, None | Some(WriteStatus::AskedFor)),
+            None | Some(WriteStatus::AskedFor) => true,
+            Some(WriteStatus::Running | WriteStatus::Unknown | WriteStatus::Forgotten) => false,
         };
         if is_news {
+            // The result keeps its age, so that moving from node to node does not extend its retention.
             let at = now_ms.saturating_sub(write.age_ms);
             let learned = (WriteStatus::Known(write.outcome), write.point);
             shard.record(write.id, learned, at, now_ms);
         }
-        if let Some(record) = shard.known.get_mut(&write.id) {
-            record.is_confirmed |= record.recall == WriteStatus::Known(write.outcome);
+        // The write is committed, so it was not skipped. The mark keeps `forget` from dropping the result if
+        // this node later suspects that the write was skipped.
+        if let Some(record) = shard.records.get_mut(&write.id) {
+            record.is_confirmed |= record.status == WriteStatus::Known(write.outcome);
         }
     }
 
-    /// What became of the writes of keys at the points that are `wanted`, if another attempt of them may
-    /// come: those from that place on, 0 at first, but not very many.
+    /// Returns one page of results, starting at the position `place`. The first page starts at 0.
+    ///
+    /// The page includes only writes that may still be retried and whose key has a point that `wanted` accepts.
     pub fn page(&self, place: u64, now_ms: u64, wanted: impl Fn(u32) -> bool) -> ResultPage {
-        let mut page = ResultPage {
-            next: Some(place).filter(|place| *place < END),
-            ..ResultPage::default()
-        };
+        let mut writes = Vec::new();
+        let mut position = place;
         let mut scanned = 0;
-        while let Some(place) = page.next.filter(|_| scanned < PAGE_SCAN) {
-            let (shard, first) = (place / PLACES, place % PLACES);
-            let (writes, next) = self.shards[shard as usize].lock().part(first, now_ms);
-            // Without the lock.
-            let writes = writes.into_iter().filter(|write| wanted(write.point));
-            page.writes.extend(writes);
-            let next = match next {
+        while position < END && scanned < PAGE_SCAN {
+            let shard = position / POSITIONS_PER_SHARD;
+            let first = position % POSITIONS_PER_SHARD;
+            let (results, next) = self.shards[shard as usize].lock().scan(first, now_ms);
+            // The shard is unlocked before the filter runs, so that writes do not wait for the filter.
+            writes.extend(results.into_iter().filter(|write| wanted(write.point)));
+            match next {
                 Some(next) => {
                     scanned += LOCKED_SCAN;
-                    shard * PLACES + next
+                    position = shard * POSITIONS_PER_SHARD + next;
                 }
-                None => (shard + 1) * PLACES,
-            };
-            page.next = Some(next).filter(|next| *next < END);
+                None => position = (shard + 1) * POSITIONS_PER_SHARD,
+            }
         }
-        page
+        let next = (position < END).then_some(position);
+        ResultPage { writes, next }
     }
 
-    /// This node does not execute the write any more, and has not finished it.
+    /// Records that this node has stopped executing a write without reaching a result.
     pub fn abandon(&self, id: WriteId) {
         let mut shard = self.shard(id);
         shard.forget_if(id, WriteStatus::Running);
     }
 
-    /// The attempt with that outcome may have had no effect, unless it was [learned](ResultCache::learn).
+    /// Removes the result `outcome` of a write that may have had no effect. The result stays in the cache if
+    /// it was confirmed through [`learn`](ResultCache::learn).
     pub fn forget(&self, id: WriteId, outcome: WriteOutcome) {
         self.shard(id).forget_if(id, WriteStatus::Known(outcome));
     }
 
-    /// What became of a write whose first attempt began at that time, or later.
+    /// Looks up the status of a write whose first attempt started at `started_ms` or later.
     pub fn recall(&self, id: WriteId, started_ms: u64) -> WriteStatus {
-        self.shard(id).recall(id, started_ms)
+        self.shard(id).look_up(id, started_ms)
     }
 
-    /// [`recall`](ResultCache::recall) for another node that executes the write if nobody knows it.
+    /// Looks up the status of a write like [`recall`](ResultCache::recall), on behalf of a peer that will
+    /// execute the write if no node knows it. An unknown write is marked as [`WriteStatus::AskedFor`].
     pub fn recall_for_peer(&self, id: WriteId, started_ms: u64, now_ms: u64) -> WriteStatus {
         let mut shard = self.shard(id);
-        let recalled = shard.recall(id, started_ms);
-        if recalled == WriteStatus::Unknown {
+        let status = shard.look_up(id, started_ms);
+        // The peer relies on this answer. Without the mark, a delayed attempt could arrive here afterwards,
+        // and both nodes would execute the write.
+        if status == WriteStatus::Unknown {
             shard.record(id, (WriteStatus::AskedFor, 0), now_ms, now_ms);
         }
-        recalled
+        status
     }
 
-    /// Must this node ask the others for a write that began at that time, because it does not know it? It
-    /// does so now: only those that ask from now on count.
+    /// Returns true if this node does not know a write that started at `started_ms`. The caller must then ask
+    /// the other nodes about the write before executing it.
     pub fn ask_others(&self, id: WriteId, started_ms: u64) -> bool {
         let mut shard = self.shard(id);
+        // The caller is about to ask every peer, including any peer that has asked about the write earlier.
+        // Only a peer that asks from now on is a reason for `begin` to refuse the write.
         shard.forget_if(id, WriteStatus::AskedFor);
-        shard.recall(id, started_ms) == WriteStatus::Unknown
+        shard.look_up(id, started_ms) == WriteStatus::Unknown
     }
 
-    /// Is no write remembered?
+    /// Returns true if the cache holds no writes.
     pub fn is_empty(&self) -> bool {
         self.shards
             .iter()
             .all(|shard| shard.lock().order.is_empty())
     }
 
-    /// Forgets all writes.
+    /// Removes all writes from the cache.
     pub fn clear(&self) {
-        self.shards
-            .iter()
-            .for_each(|shard| *shard.lock() = Shard::default());
+        for shard in &self.shards {
+            *shard.lock() = Shard::default();
+        }
     }
 
+    /// Locks the shard that holds the write with this id.
     fn shard(&self, id: WriteId) -> MutexGuard<'_, Shard> {
         self.shards[(id.origin ^ id.number) as usize % SHARDS].lock()
     }
 }
 
 impl Shard {
-    fn recall(&self, id: WriteId, started_ms: u64) -> WriteStatus {
-        match self.known.get(&id) {
-            Some(known) => known.recall,
-            // It came after it began.
-            None if self.forgot_to.is_some_and(|last| started_ms <= last) => WriteStatus::Forgotten,
-            None => WriteStatus::Unknown,
+    /// Returns the status of a write whose first attempt started at `started_ms` or later.
+    fn look_up(&self, id: WriteId, started_ms: u64) -> WriteStatus {
+        if let Some(record) = self.records.get(&id) {
+            return record.status;
+        }
+        // A write enters the cache only after it has started, so a write that started after the last early
+        // eviction is really unknown. Without this comparison, one overflow would block all new writes.
+        match self.evicted_early_until {
+            Some(last) if started_ms <= last => WriteStatus::Forgotten,
+            _ => WriteStatus::Unknown,
         }
     }
 
-    /// Remembers a write that became known at that time.
-    fn record(&mut self, id: WriteId, (recall, point): (WriteStatus, u32), at: u64, now_ms: u64) {
-        while let Some((at, oldest)) = self.order.front().copied() {
-            let is_old = at + RETENTION_MS < now_ms;
-            if !is_old && self.order.len() < MAX_IN_SHARD {
-                break;
-            }
-            if !is_old {
-                self.forgot_to = self.forgot_to.max(Some(at));
-            }
-            self.order.pop_front();
-            self.taken += 1;
-            self.known.remove(&oldest);
-        }
+    /// Sets the status of a write. If the write has no record yet, its age counts from the time `at`.
+    fn record(&mut self, id: WriteId, (status, point): (WriteStatus, u32), at: u64, now_ms: u64) {
+        self.evict(now_ms);
         let record = Record {
-            recall,
+            status,
             point,
             is_confirmed: false,
         };
-        match self.known.entry(id) {
-            // A late copy of the same write leaves it confirmed.
-            Entry::Occupied(known) if known.get().recall == recall => (),
-            Entry::Occupied(mut known) => _ = known.insert(record),
-            Entry::Vacant(new) => {
-                new.insert(record);
+        match self.records.entry(id) {
+            // A replica can receive the same write again, for example in a replay. Replacing the record
+            // would clear its confirmation, and the result could then be forgotten.
+            Entry::Occupied(existing) if existing.get().status == status => (),
+            Entry::Occupied(mut existing) => {
+                existing.insert(record);
+            }
+            Entry::Vacant(vacant) => {
+                vacant.insert(record);
                 self.order.push_back((at, id));
             }
         }
     }
 
-    fn forget_if(&mut self, id: WriteId, recall: WriteStatus) {
-        let is_meant = |known: &Record| known.recall == recall && !known.is_confirmed;
-        if self.known.get(&id).is_some_and(is_meant) {
-            self.known.remove(&id);
+    /// Evicts writes from the front of `order` while they have expired or the shard has no room for another.
+    fn evict(&mut self, now_ms: u64) {
+        while let Some((at, oldest)) = self.order.front().copied() {
+            let has_expired = at + RETENTION_MS < now_ms;
+            if !has_expired && self.order.len() < MAX_IN_SHARD {
+                break;
+            }
+            // A retry of this write may still arrive. It must find `Forgotten` instead of `Unknown`, or the
+            // write would be executed again.
+            if !has_expired {
+                self.evicted_early_until = self.evicted_early_until.max(Some(at));
+            }
+            self.order.pop_front();
+            self.evicted += 1;
+            self.records.remove(&oldest);
         }
     }
 
-    /// What became of a few writes from that number on, and the number of the next one.
-    fn part(&self, first: u64, now_ms: u64) -> (Vec<CachedResult>, Option<u64>) {
-        let first = first.max(self.taken);
-        let start = usize::try_from(first - self.taken).unwrap_or(usize::MAX);
+    /// Removes the record of a write if it has this status and is not confirmed.
+    fn forget_if(&mut self, id: WriteId, status: WriteStatus) {
+        if let Some(record) = self.records.get(&id)
+            && record.status == status
+            && !record.is_confirmed
+        {
+            self.records.remove(&id);
+        }
+    }
+
+    /// Examines up to `LOCKED_SCAN` writes, starting with the write that has the number `first`. Returns their
+    /// results and the number at which to continue. That number is None if there was no write left to examine.
+    fn scan(&self, first: u64, now_ms: u64) -> (Vec<CachedResult>, Option<u64>) {
+        // The write with that number may have been evicted since the previous scan.
+        let first = first.max(self.evicted);
+        let start = usize::try_from(first - self.evicted).unwrap_or(usize::MAX);
         let ids = self.order.iter().skip(start).take(LOCKED_SCAN);
         let count = ids.len();
-        let write = |(at, id): &(u64, WriteId)| {
-            let Record { recall, point, .. } = *self.known.get(id)?;
+        let mut results = Vec::new();
+        for (at, id) in ids {
+            // `forget_if` removes a record but leaves its id in `order`.
+            let Some(record) = self.records.get(id) else {
+                continue;
+            };
             let age_ms = now_ms.saturating_sub(*at);
-            match recall {
-                WriteStatus::Known(outcome) if age_ms < ATTEMPT_LIFETIME_MS => Some(CachedResult {
+            // No attempt of a write starts after `ATTEMPT_LIFETIME_MS`, so nobody needs an older result.
+            if let WriteStatus::Known(outcome) = record.status
+                && age_ms < ATTEMPT_LIFETIME_MS
+            {
+                results.push(CachedResult {
                     id: *id,
-                    point,
+                    point: record.point,
                     outcome,
                     age_ms,
-                }),
-                _ => None,
+                });
             }
-        };
+        }
         let next = (count > 0).then_some(first + count as u64);
-        (ids.filter_map(write).collect(), next)
+        (results, next)
     }
 }
 

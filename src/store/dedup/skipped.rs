@@ -1,11 +1,16 @@
-//! Writes that some owners have got, and that can never take effect.
+//! Skipped writes: writes that some replicas have stored but that can never take effect.
 //!
-//! A primary dies after it has sent a copy to some owners, but not to its successor. The successor writes
-//! the key before the replay arrives, so nobody ever reads the first write. If the second one is a plain
-//! put, the first counts as made just before it. But a condition, a deletion and an undo depend on what the
-//! key had, so nothing fits in between: the first write is *skipped*, and its retry must be executed.
+//! Suppose that a primary dies after it has sent write W1 to some replicas, but not to the replica that becomes
+//! the next primary. The new primary then executes write W2 of the same key before a replay of W1 reaches it.
+//! Nobody will ever read W1, and yet some replicas have cached a successful result for it.
 //!
-//! So their copies name the version that they replace, and an owner forgets the writes in between.
+//! If W2 is a plain put, the cached result is still correct, because W1 can count as having taken effect just
+//! before W2. A conditional write, a deletion and a rollback are different, because each depends on the entry
+//! that it replaces. No other write fits between that entry and W2. In that case W1 is *skipped*: it has had
+//! no effect, and a retry of W1 must be executed instead of being answered from the cache.
+//!
+//! A write that depends on the previous entry therefore names the version that it replaces. Each replica then
+//! forgets the results of its pending writes whose versions lie between that version and the new version.
 
 use std::ops::Range;
 
@@ -17,34 +22,42 @@ use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::{undo_of, writer_of, written_at};
 
-/// Versions of a key that its primary did not know when it wrote a later one.
+/// A range of versions of one key that the key's primary did not know when it wrote a later version.
 pub(crate) struct Skipped {
     key: Vec<u8>,
     versions: Range<i64>,
 }
 
 impl Skipped {
-    /// Those between a version and the one that it `replaces`. None if the one `held` here shows that there are none.
+    /// Returns the versions that lie between `replaces` and `version`, the version of a new write.
+    ///
+    /// `held` is the version that this node had before the new write. Returns None if `held` shows that no write
+    /// was skipped here, or if the new write does not name a version that it replaces.
     fn between(key: Key<'_>, replaces: Option<i64>, held: i64, version: i64) -> Option<Skipped> {
         let versions = replaces?.saturating_add(1)..version;
-        // An undo finds its own write here, which may have replaced others.
-        (is_skipped(held, &versions) || (held < version && undo_of(held) == version)).then(|| {
-            Skipped {
-                key: key.bytes.to_vec(),
-                versions,
-            }
+        // A rollback finds the write that it cancels in the table. That write was not skipped, but it may have
+        // overwritten a pending write of another primary, and the rollback skips that earlier write.
+        let is_rollback_of_held = held < version && undo_of(held) == version;
+        if !is_skipped(held, &versions) && !is_rollback_of_held {
+            return None;
+        }
+        Some(Skipped {
+            key: key.bytes.to_vec(),
+            versions,
         })
     }
 }
 
-/// A primary knows its own writes: those of one batch all replace the same version.
+/// Returns true if the write with `version` is skipped by the write whose version ends the range `between`.
 fn is_skipped(version: i64, between: &Range<i64>) -> bool {
+    // A primary never skips its own writes. They can still lie in the range, because all writes of a key in one
+    // batch name the same replaced version.
     between.contains(&version) && writer_of(version) != writer_of(between.end)
 }
 
 impl Deduplicator {
-    /// What a version skips that takes the place of the one `held`. If this node was down since it got that, it
-    /// may have missed others, as in [`on_missed`](Deduplicator::on_missed).
+    /// Returns the versions that a replicated write skips. The write has `version` and names the version that
+    /// it `replaces`, and `held` is the version that this node's table had when the write arrived.
     pub fn skipped(
         &self,
         key: Key<'_>,
@@ -54,58 +67,73 @@ impl Deduplicator {
     ) -> Option<Skipped> {
         let routing = self.view.routing();
         let started = || self.view.node.time() - self.view.clock_ms() as i64;
+        // If `held` was written after this store started but before its current generation began, the node has
+        // been declared down since then. Until it has copied the key again, it may lack a write that skipped
+        // `held`. As in `on_missed`, it must then treat every earlier pending write as possibly skipped.
         let has_gap = !routing.is_settled()
             && (started()..routing.me().generation).contains(&written_at(held))
             && !routing.holds(key);
-        Skipped::between(key, if has_gap { Some(0) } else { replaces }, held, version)
+        let replaces = if has_gap { Some(0) } else { replaces };
+        Skipped::between(key, replaces, held, version)
     }
 
-    /// Forgets the writes of these versions. The caller has no unfinished copies locked.
+    /// Forgets the results of the pending writes that have these skipped versions.
+    ///
+    /// The caller must not hold the lock on the pending writes of any coordinator, because this function takes
+    /// each of those locks in turn.
     pub fn forget(&self, skipped: &[Skipped]) {
         if !skipped.is_empty() {
-            self.forget_unfinished(|copy| {
-                skipped
-                    .iter()
-                    .any(|of| is_skipped(copy.version, &of.versions) && of.key == copy.key)
+            self.forget_pending(|write| {
+                skipped.iter().any(|range| {
+                    is_skipped(write.version, &range.versions) && range.key == write.key
+                })
             });
         }
     }
 
-    /// A finished version arrives whose copy this node has missed, so it cannot tell what that has skipped.
-    /// Those that got the copy can, and their outcomes follow their keys.
+    /// Forgets the results that may have been skipped by a committed `version` of `key` that was not replicated
+    /// to this node. Such a version arrives in a rebalance, or in another replica's reply.
     pub fn on_missed(&self, key: Key<'_>, version: i64) {
-        if let Some(held) = self
-            .storage
-            .table
-            .look_up(key)
-            .filter(|held| !held.is_finished)
+        // A committed entry does not say which version it replaced, so any earlier pending write may have been
+        // skipped. Forgetting too much is safe here: the replicas that did receive the write know which results
+        // are valid, and those results are transferred with the key.
+        if let Some(held) = self.storage.table.look_up(key)
+            && !held.is_finished
         {
             self.forget(Skipped::between(key, Some(0), held.entry.version, version).as_slice());
         }
     }
 
-    /// This node gets no more copies of the key, so only its owners learn which writes were skipped.
+    /// Forgets the results of all pending writes of a key for which this node is not a replica. The node
+    /// receives no further writes of that key, so it would never learn which pending writes were skipped.
     pub fn leave_to_owners(&self, key: Key<'_>) {
-        self.forget_unfinished(|copy| copy.key == key.bytes);
+        self.forget_pending(|write| write.key == key.bytes);
     }
 
-    fn forget_unfinished(&self, is_meant: impl Fn(&PendingEntry) -> bool) {
-        for copy in self.storage.unfinished.all().filter(is_meant) {
-            if let Some(id) = copy.id.filter(|_| is_written(copy.outcome)) {
-                self.recent.forget(id, copy.outcome);
+    /// Forgets the successful results of the pending writes that `is_selected` accepts.
+    fn forget_pending(&self, is_selected: impl Fn(&PendingEntry) -> bool) {
+        for write in self.storage.unfinished.all().filter(is_selected) {
+            // The result of a rollback or of an unmet condition says that the write had no effect. That stays
+            // true if the write is skipped, and it must keep a delayed attempt from being executed.
+            if let Some(id) = write.id
+                && is_success(write.outcome)
+            {
+                self.recent.forget(id, write.outcome);
             }
         }
     }
 
-    /// Has this node forgotten the outcome that came with a copy?
+    /// Returns true if this node has dropped the successful result that arrived with a pending write. A replay
+    /// of that write must then omit the write's id, or it would spread the invalid result to other replicas.
     pub fn was_skipped(&self, id: WriteId, outcome: WriteOutcome) -> bool {
         let started = self.view.clock_ms().saturating_sub(ATTEMPT_LIFETIME_MS);
-        let kept = [WriteStatus::Known(outcome), WriteStatus::Forgotten];
-        is_written(outcome) && !kept.contains(&self.recent.recall(id, started))
+        // `Forgotten` means that the cache has overflowed, which is no evidence that the write was skipped.
+        let not_skipped = [WriteStatus::Known(outcome), WriteStatus::Forgotten];
+        is_success(outcome) && !not_skipped.contains(&self.recent.recall(id, started))
     }
 }
 
-/// That a write has no effect stays true when it is skipped.
-fn is_written(outcome: WriteOutcome) -> bool {
+/// Returns true if the result says that the write took effect.
+fn is_success(outcome: WriteOutcome) -> bool {
     !outcome.is_undone && !outcome.is_unmet
 }

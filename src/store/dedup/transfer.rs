@@ -1,14 +1,16 @@
-//! How what became of recent writes moves with their keys, so that an attempt that comes late finds it
-//! at the key's next primary too.
+//! Transfers cached results to new replicas, so that a delayed retry finds its result at the key's next primary.
 //!
-//! An owner gets it with each copy of a write. A node that becomes an owner gets it from the nodes that
-//! it copies keys from, after the keys: since then it is an owner for all that write them.
+//! A replica normally receives the result of a write together with the write. A node that becomes a replica in
+//! a rebalance has missed the earlier writes, so it pulls their results from the *sources*, the nodes from which
+//! it copies its keys. It pulls the results after the keys. By then every new write of those keys is also
+//! replicated to the new replica, so no result can be missed.
 //!
-//! On disk is only the last write of each key. When a network starts again from its disks, what one of
-//! them has may have been replaced on others before it was acknowledged. So a node first copies all its
-//! keys. Then it counts a write from any disk as successful only if the key still has that write's
-//! version. The results of other writes from before the restart are lost, so their retries are not
-//! executed.
+//! A restart of the whole cluster needs more care, because a disk keeps only the last write of each key. The
+//! write on one disk may never have been acknowledged, and another disk may have a write that replaced it.
+//! Results that come from a disk therefore wait in a separate cache, `recovered_writes`, until the node has
+//! copied all its keys. The node then accepts such a result only if the key still has the version of that write.
+//! The results of all other writes from before the restart are lost. Retries of those writes are not executed,
+//! and their clients are told that the outcome is unknown.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,157 +26,203 @@ use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 
 impl Deduplicator {
-    /// Copies what a source knows of recent writes. Called when all of its pages were copied. False if
-    /// the source is not ready. Blocks for a few calls.
+    /// Copies the results of recent writes from `source`. The caller has already copied all keys from that source.
+    ///
+    /// Returns false if the source is not ready, a call fails, or the store stops. Blocks for a few calls.
     pub fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
-        let mut place = Some(0);
-        while let Some(at) = place.filter(|_| !self.view.is_stopped()) {
-            let writes = self
+        let mut position = 0;
+        while !self.view.is_stopped() {
+            let reply = self
                 .peers
-                .pull(source, |client| client.pull_writes(pull.into(), at));
+                .pull(source, |client| client.pull_writes(pull.into(), position));
             let now = self.view.clock_ms();
-            match writes {
+            match reply {
                 Ok(page) => {
-                    if page.forgets_skipped.is_none() {
-                        self.add_older(source);
+                    let next = page.next_place;
+                    self.learn_page(source, page, now);
+                    match next {
+                        // The position must grow, or a faulty source could keep this loop running forever.
+                        Some(next) if next > position => position = next,
+                        _ => return true,
                     }
-                    if let Some(ago) = page.restored_for.filter(|ago| *ago >= 0) {
-                        // What this node knows itself is closer to the truth.
-                        let at = (now as i64 - ago).max(0);
-                        let _ = self.restored_at.compare_exchange(-1, at, Relaxed, Relaxed);
-                    }
-                    for write in page.writes.unwrap_or_default() {
-                        let (write, is_from_disk) = from_recent_write(write);
-                        let writes = if is_from_disk {
-                            &self.recovered_writes
-                        } else {
-                            &self.recent
-                        };
-                        writes.learn(&write, now);
-                    }
-                    // It grows, so that this ends.
-                    place = page.next_place.filter(|next| *next > at);
                 }
                 Err(e) if e.is_unknown_method() => {
-                    self.add_older(source);
+                    self.add_older_peer(source);
                     debug!(
-                        "{} is older: all nodes are asked for recent writes",
+                        "{} runs an older release that cannot transfer write results, so this node will \
+                         ask all members for them",
                         source.location
                     );
+                    // This node lacks the source's results. It has to ask the other members about every write
+                    // until the writes that those results belong to cannot be retried any more.
                     self.asks_all_until
                         .fetch_max(now + ATTEMPT_LIFETIME_MS, Relaxed);
                     return true;
                 }
                 Err(e) => {
-                    debug!("{} sends no writes yet: {e}", source.location);
+                    debug!(
+                        "cannot copy write results from {} yet: {e}",
+                        source.location
+                    );
                     self.view.pause();
                     return false;
                 }
             }
         }
-        place.is_none()
+        false
     }
 
-    fn add_older(&self, peer: &NodeId) {
-        let (routing, mut older) = (self.view.routing(), self.older.lock());
-        older.retain(|known| !routing.is_gone(known));
-        older.insert(peer.clone());
+    /// Caches the results on one page from `source`, and records what the page says about the source itself.
+    fn learn_page(&self, source: &NodeId, page: wire::RecentWrites, now: u64) {
+        // Every release that forgets skipped writes sets this field.
+        if page.forgets_skipped.is_none() {
+            self.add_older_peer(source);
+        }
+        // A node that joins just after a restore must also know that earlier results may be lost. If this node
+        // already has a time for the restore, it keeps that time, which is more accurate.
+        if let Some(ago) = page.restored_for
+            && ago >= 0
+        {
+            let at = (now as i64 - ago).max(0);
+            let _ = self.restored_at.compare_exchange(-1, at, Relaxed, Relaxed);
+        }
+        for write in page.writes.unwrap_or_default() {
+            let (write, is_from_disk) = from_recent_write(write);
+            // A result from a disk must not answer retries yet, because its write may have been replaced.
+            let cache = if is_from_disk {
+                &self.recovered_writes
+            } else {
+                &self.recent
+            };
+            cache.learn(&write, now);
+        }
     }
 
-    /// What became of recent writes of the keys that a puller owns and lacks, from that place on. None
-    /// while this node is not ready to send.
-    pub fn writes_for(&self, pull: &Pull, place: u64) -> Option<wire::RecentWrites> {
+    /// Records that `peer` runs a release that keeps the results of skipped writes.
+    fn add_older_peer(&self, peer: &NodeId) {
+        let routing = self.view.routing();
+        let mut older_peers = self.older_peers.lock();
+        older_peers.retain(|known| !routing.is_gone(known));
+        older_peers.insert(peer.clone());
+    }
+
+    /// Returns one page of results for a new replica, or None if this node is not ready to send them. The page
+    /// starts at `position`, and covers the keys that `pull` asks this node to transfer.
+    ///
+    /// Positions below [`END`] refer to `recovered_writes`. Positions from `END` on refer to `recent`.
+    pub fn writes_for(&self, pull: &Pull, position: u64) -> Option<wire::RecentWrites> {
         let routing = self.view.routing().clone();
         let filter = self.view.rebalance().transfer_filter(pull)?;
         let wanted = |point| filter.includes(Key { bytes: b"", point });
-        // Those that were under way before the puller became an owner. It gets the others itself.
-        if place == 0 && !self.lookup.are_finished(&self.unfinished_at(wanted)) {
+        // A write that started before the puller became a replica is not replicated to the puller, so its
+        // result must be final before the first page is sent. Later writes reach the puller directly.
+        if position == 0 && !self.lookup.are_finished(&self.pending_writes_at(wanted)) {
             return None;
         }
-        let (mut writes, mut next, now) = (Vec::new(), Some(place), self.view.clock_ms());
-        // In this order: what is confirmed meanwhile is in the second memory by then.
-        if place < END {
-            let page = self.recovered_writes.page(place, now, wanted);
+        let now = self.view.clock_ms();
+        let mut writes = Vec::new();
+        let mut next = Some(position);
+        // The recovered results must be read first. A result that is confirmed in the meantime moves from
+        // `recovered_writes` to `recent`, and a scan in the opposite order could miss it in both caches.
+        if position < END {
+            let page = self.recovered_writes.page(position, now, wanted);
             writes.extend(page.writes.iter().map(|write| to_recent_write(write, true)));
             next = page.next.or(Some(END));
         }
-        if let Some(place) = next.and_then(|next| next.checked_sub(END)) {
-            let page = self.recent.page(place, now, wanted);
-            // Afterwards: what is unfinished now may still get another outcome.
-            let unfinished: HashSet<i64> = self
-                .storage
-                .unfinished
-                .all()
-                .map(|copy| copy.version)
-                .collect();
-            let is_finished = |write: &&CachedResult| !unfinished.contains(&write.outcome.version);
-            let finished = page.writes.iter().filter(is_finished);
-            writes.extend(finished.map(|write| to_recent_write(write, false)));
+        if let Some(start) = next
+            && start >= END
+        {
+            let page = self.recent.page(start - END, now, wanted);
+            // The puller treats every transferred result as final, but the result of a pending write can still
+            // change. The pending writes are listed after the page is read, so that new writes are left out too.
+            let pending_writes = self.storage.unfinished.all();
+            let pending_versions: HashSet<i64> =
+                pending_writes.map(|write| write.version).collect();
+            for write in &page.writes {
+                if !pending_versions.contains(&write.outcome.version) {
+                    writes.push(to_recent_write(write, false));
+                }
+            }
             next = page.next.map(|next| END + next);
         }
-        let ago = self.restored_for().filter(|ago| *ago < ATTEMPT_LIFETIME_MS);
-        // Not while it is isolated: the others may go on without this node.
-        self.view.is_current(&routing).then(|| wire::RecentWrites {
+        // A restore matters only while writes from before the restore can still be retried.
+        let restored_ago = self
+            .ms_since_restore()
+            .filter(|ago| *ago < ATTEMPT_LIFETIME_MS);
+        // If this node has been isolated, the other members may have committed writes without it. The page
+        // would then lack results that the puller relies on.
+        if !self.view.is_current(&routing) {
+            return None;
+        }
+        Some(wire::RecentWrites {
             writes: Some(writes),
             forgets_skipped: Some(true),
             next_place: next.map(|next| next as i64),
-            restored_for: ago.map(|ago| ago as i64),
+            restored_for: restored_ago.map(|ago| ago as i64),
         })
     }
 
-    /// The copies here of keys at these points whose writes may not be finished. Without those that are
-    /// replayed, which come to all owners.
-    fn unfinished_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
-        let (routing, mut found) = (self.view.routing(), Vec::new());
+    /// Returns the key and version of each pending write whose key has a point that `wanted` accepts, except
+    /// for the writes that this node replays.
+    fn pending_writes_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
+        let routing = self.view.routing();
+        let mut found = Vec::new();
         for coordinator in self.storage.unfinished.coordinators() {
-            let copies = self.storage.unfinished.of(&coordinator).all();
-            for (_, copy) in copies {
-                let key = copy.key();
+            let writes = self.storage.unfinished.of(&coordinator).all();
+            for (_, write) in writes {
+                let key = write.key();
+                // A replay goes to all replicas, including the puller, so the transfer need not wait for it.
                 let is_replayed = routing.is_gone(&coordinator)
-                    && self.storage.table.version(key) == Some(copy.version);
+                    && self.storage.table.version(key) == Some(write.version);
                 if wanted(key.point) && !is_replayed {
-                    found.push((copy.key, copy.version));
+                    found.push((write.key, write.version));
                 }
             }
         }
         found
     }
 
-    /// The network starts again from what is on its disks. The processes that wrote that ended before those
-    /// that read it began.
+    /// Records that the cluster is being restored from disk, so the results of earlier writes may be lost.
     pub fn on_restore(&self) {
+        // The processes that wrote the data exited before the processes that read it started. The start of
+        // this store, which is time 0 on its clock, therefore serves as the time of the restore.
         self.restored_at.fetch_max(0, Relaxed);
     }
 
-    /// How long ago the last process of before ended, in milliseconds, if there was one.
-    fn restored_for(&self) -> Option<u64> {
+    /// Returns the number of milliseconds since the cluster was restored from disk, or None if it was not.
+    fn ms_since_restore(&self) -> Option<u64> {
         let at = u64::try_from(self.restored_at.load(Relaxed)).ok()?;
         Some(self.view.clock_ms().saturating_sub(at))
     }
 
-    /// This node has copied all keys that it owns: the writes that the disks have of the versions in its
-    /// table have taken effect.
+    /// Moves the recovered results whose writes took effect into the result cache, and discards the remaining
+    /// recovered results. It must be called only after this node has copied all its keys.
     pub fn confirm_recovered_writes(&self) {
         if self.recovered_writes.is_empty() {
             return;
         }
-        let (mut place, now) = (Some(0), self.view.clock_ms());
-        while let Some(at) = place {
-            let ResultPage { writes, next } = self.recovered_writes.page(at, now, |_| true);
-            let has_it = |write: &&CachedResult| {
-                self.storage
+        let now = self.view.clock_ms();
+        let mut position = Some(0);
+        while let Some(start) = position {
+            let ResultPage { writes, next } = self.recovered_writes.page(start, now, |_| true);
+            for write in &writes {
+                // If the key has another version, the write may have been skipped or rolled back. Its result
+                // could then acknowledge a retry although the write never took effect.
+                if self
+                    .storage
                     .table
                     .has_version(write.point, write.outcome.version)
-            };
-            let confirmed = writes.iter().filter(has_it);
-            confirmed.for_each(|write| self.recent.learn(write, now));
-            place = next;
+                {
+                    self.recent.learn(write, now);
+                }
+            }
+            position = next;
         }
         self.recovered_writes.clear();
     }
 }
 
-/// What became of a write, for a node that becomes an owner of its key.
+/// Converts a cached result to its Thrift form, for a new replica of the write's key.
 fn to_recent_write(write: &CachedResult, is_from_disk: bool) -> wire::RecentWrite {
     let WriteId { origin, number } = write.id;
     let outcome = write.outcome;
@@ -189,7 +237,8 @@ fn to_recent_write(write: &CachedResult, is_from_disk: bool) -> wire::RecentWrit
     }
 }
 
-/// What another node knows of a write. Is it only from its disk?
+/// Converts a result from its Thrift form. The second value is true if the result was recovered from a disk and
+/// is not confirmed yet.
 pub fn from_recent_write(write: wire::RecentWrite) -> (CachedResult, bool) {
     let id = write.id.unwrap_or_default();
     let age = id.age.and_then(|age| u64::try_from(age).ok());
@@ -199,11 +248,11 @@ pub fn from_recent_write(write: wire::RecentWrite) -> (CachedResult, bool) {
         is_undone: write.is_undone.unwrap_or(false),
         is_unmet: write.differs.unwrap_or(false),
     };
-    let write_of = CachedResult {
+    let result = CachedResult {
         id: id.into(),
         point: write.point.unwrap_or(0) as u32,
         outcome,
         age_ms: age.unwrap_or(0),
     };
-    (write_of, write.is_from_disk.unwrap_or(false))
+    (result, write.is_from_disk.unwrap_or(false))
 }

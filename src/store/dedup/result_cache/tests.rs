@@ -1,3 +1,5 @@
+//! Unit tests of the result cache.
+
 use super::*;
 
 const POINT: u32 = 7;
@@ -23,7 +25,7 @@ fn a_write_is_known_by_its_id_for_half_a_minute() {
     assert_eq!(recent.recall(second, 2_000), WriteStatus::Unknown);
     recent.record(first, POINT, outcome(8), 1_500);
     assert_eq!(recent.recall(first, 2_000), WriteStatus::Known(outcome(8)));
-    // Of the same shard.
+    // This id falls into the same shard as the first id, so recording it evicts the expired result.
     let later = WriteId {
         number: first.number.wrapping_add(SHARDS as i64),
         ..first
@@ -40,14 +42,14 @@ fn of_two_nodes_that_ask_each_other_at_the_same_time_none_begins() {
     assert_eq!(one.recall_for_peer(id, 1, 2), WriteStatus::Unknown);
     assert_eq!(other.recall_for_peer(id, 1, 2), WriteStatus::Unknown);
     assert!(!one.begin(id, POINT, 3) && !other.begin(id, POINT, 3));
-    // The next attempt finds nobody in its way.
+    // The next attempt may begin, because this time the other node does not ask at the same time.
     assert!(one.ask_others(id, 4));
     assert_eq!(other.recall_for_peer(id, 1, 5), WriteStatus::AskedFor);
     assert!(one.begin(id, POINT, 6));
     assert_eq!(one.recall_for_peer(id, 1, 7), WriteStatus::Running);
 }
 
-/// All pages that one sends for these points.
+/// Returns the results on all pages that a cache sends for keys at these points.
 fn pages(recent: &ResultCache, now_ms: u64, points: &[u32]) -> Vec<CachedResult> {
     let (mut writes, mut next) = (Vec::new(), Some(0));
     while let Some(place) = next {
@@ -59,7 +61,7 @@ fn pages(recent: &ResultCache, now_ms: u64, points: &[u32]) -> Vec<CachedResult>
 }
 
 #[test]
-fn a_new_owner_learns_what_became_of_the_writes_of_its_keys() {
+fn a_new_replica_learns_the_results_of_the_writes_of_its_keys() {
     let (old, new, ids) = (
         ResultCache::default(),
         ResultCache::default(),
@@ -72,7 +74,7 @@ fn a_new_owner_learns_what_became_of_the_writes_of_its_keys() {
     let running = ids.next();
     assert!(old.begin(running, 0, 5_000));
     assert_eq!(pages(&old, 5_000 + ATTEMPT_LIFETIME_MS, &[0, 1]), []);
-    // What it knows itself counts more.
+    // A result that the new replica has itself takes precedence over a transferred result.
     new.record(all[0], 0, outcome(90_000), 100);
     let sent = pages(&old, 7_000, &[0]);
     assert_eq!(sent.len(), 20_000);
@@ -80,7 +82,7 @@ fn a_new_owner_learns_what_became_of_the_writes_of_its_keys() {
     let known = |at: usize| new.recall(all[at], 300);
     assert_eq!(known(0), WriteStatus::Known(outcome(90_000)));
     assert_eq!(known(39_998), WriteStatus::Known(outcome(39_999)));
-    assert_eq!(known(39_999), WriteStatus::Unknown, "of another key");
+    assert_eq!(known(39_999), WriteStatus::Unknown, "its key did not move");
     assert_eq!(new.recall(running, 300), WriteStatus::Unknown);
     assert!(!new.begin(all[2], 0, 300), "an earlier attempt had effect");
 }
@@ -91,7 +93,7 @@ fn ids_of_two_processes_differ() {
 }
 
 #[test]
-fn a_full_memory_says_that_it_may_have_forgotten() {
+fn a_cache_that_has_overflowed_reports_that_it_may_have_forgotten_a_write() {
     let recent = ResultCache::default();
     let id = |number: usize| WriteId {
         origin: 0,
@@ -103,11 +105,15 @@ fn a_full_memory_says_that_it_may_have_forgotten() {
     assert_eq!(recent.recall(id(0), 1_000), WriteStatus::Forgotten);
     assert_eq!(recent.recall(id(1), 1_000), WriteStatus::Known(outcome(1)));
     let later = recent.recall(id(0), 1_001);
-    assert_eq!(later, WriteStatus::Unknown, "it is not one of them");
+    assert_eq!(
+        later,
+        WriteStatus::Unknown,
+        "the write started after the eviction"
+    );
 }
 
 #[test]
-fn what_another_node_has_confirmed_is_not_forgotten() {
+fn a_result_that_another_node_has_confirmed_is_not_forgotten() {
     let ([own, other], id) = (<[ResultCache; 2]>::default(), WriteIds::default().next());
     own.record(id, POINT, outcome(7), 0);
     other.record(id, POINT, outcome(7), 0);
