@@ -1,4 +1,7 @@
-//! `ReadForwarder`: asks other nodes for what they hold as owners.
+//! `ReadForwarder`: forwards reads to the replicas of their keys on other nodes.
+//!
+//! Reads that are meant for the same replica travel together in one `fetch_as_owner` call. A reply has a size
+//! limit, so the replica may answer only the first keys of a call. The remaining keys are then sent again.
 
 use std::sync::Arc;
 
@@ -14,24 +17,24 @@ use crate::store::types::SplitStoreClient;
 use crate::store::versions::Entry;
 use crate::store::wire::from_read_result;
 
-/// The most bytes of keys, with [`OVERHEAD`] each, in one call.
+/// The maximum size of the keys in one call, in bytes, including [`OVERHEAD`] for each key.
 const MAX_BATCH: usize = 64 * 1024;
 
-/// Bytes that a key takes in a message beyond its own. They also limit the number of keys of
-/// a call to far less than the longest list accepted.
+/// The number of bytes that a key takes in a message in addition to its length. Counting them also keeps the
+/// number of keys in a call far below the longest list that a node accepts.
 const OVERHEAD: usize = 4;
 
-/// Reads from other owners. Shared by threads.
+/// Reads keys from replicas on other nodes. Shared between threads.
 pub(crate) struct ReadForwarder {
     calls: Batcher<ReadRequest, ReadReply>,
 }
 
-/// A read of one key from one owner.
+/// A read of one key from one replica.
 pub(crate) struct ReadRequest {
-    /// It is asked as an owner in this placement.
+    /// The placement by which the read was routed. The receiver answers as a replica in this placement.
     pub placement_id: u64,
     pub key: Vec<u8>,
-    /// The reply had no room for it before. It starts a batch, where there is room.
+    /// Whether the read is being repeated because an earlier reply had no room for the value.
     pub is_repeated: bool,
 }
 
@@ -41,91 +44,101 @@ impl Item for ReadRequest {
     }
 
     fn can_join(&self, first: &ReadRequest) -> bool {
+        // A call names only one placement. A repeated read starts a batch of its own, because the first key
+        // of a batch is always answered. Otherwise a large value could be left out again and again.
         self.placement_id == first.placement_id && !self.is_repeated
     }
 }
 
-/// The reply of an owner that did not refuse, or none.
+/// The outcome of a forwarded read. If the replica refuses the read, there is no `ReadReply`.
 pub(crate) enum ReadReply {
-    /// What the owner holds.
+    /// The entry that the replica holds, or None if it has no entry for the key.
     Held(Option<Entry>),
-    /// The value had no room in the message with those before it: ask again.
+    /// The values of earlier keys filled the reply, so this key must be requested again.
     NoRoom,
-    /// The owner does not reply.
+    /// The replica did not reply.
     Unreachable {
-        /// It refuses connections.
+        /// Whether the connection was refused.
         is_refused: bool,
     },
 }
 
 impl ReadForwarder {
-    /// A reader that calls `owners`, and reports those that are unreachable to `node`.
-    pub fn new(node: Node, owners: Arc<Pool<SplitStoreClient>>) -> ReadForwarder {
-        let call = move |owner: &Location, requests: &[ReadRequest], on_sent: &dyn Fn()| {
-            let replies = owners.call(owner, |owner| fetch_as_owner(owner, requests, on_sent));
-            replies.unwrap_or_else(|e| replies_to_failed(&node, owner, requests, &e))
-        };
+    /// Creates a forwarder that calls replicas through `pool` and reports unreachable replicas to `node`.
+    pub fn new(node: Node, pool: Arc<Pool<SplitStoreClient>>) -> ReadForwarder {
+        let call =
+            move |replica: &Location, requests: &[ReadRequest], on_sent: &dyn Fn()| match pool
+                .call(replica, |client| fetch_batch(client, requests, on_sent))
+            {
+                Ok(replies) => replies,
+                Err(e) => on_failed_call(&node, replica, requests, &e),
+            };
         ReadForwarder {
             calls: Batcher::new(MAX_BATCH, call),
         }
     }
 
-    /// Asks owners, together with other threads' requests to them. No reply of an owner that
-    /// refused or could not be reached. Blocks as [`Batcher::call`] does.
+    /// Sends each request to its replica, batched with the requests of other threads, and returns the replies in
+    /// the same order. A reply is None if the replica refused the read, or if the call failed for a reason other
+    /// than an unreachable replica. Blocks like [`Batcher::call`].
     pub fn read(&self, requests: Vec<(Location, ReadRequest)>) -> Vec<Option<ReadReply>> {
         self.calls.call(requests)
     }
 
-    /// Asks one owner. `on_reply` gets no reply of an owner that refused or could not be reached, and
-    /// must not block. Blocks for one call at most.
-    pub fn start(&self, owner: Location, request: ReadRequest, on_reply: OnReply<ReadReply>) {
-        let (calls, to) = (self.calls.clone(), owner.clone());
-        let again = ReadRequest {
+    /// Starts one read and passes the reply to `on_reply`, which must not block. As with
+    /// [`read`](ReadForwarder::read), the reply can be None. Blocks for at most one call.
+    pub fn start(&self, replica: Location, request: ReadRequest, on_reply: OnReply<ReadReply>) {
+        let (calls, target) = (self.calls.clone(), replica.clone());
+        let repeated = ReadRequest {
             key: request.key.clone(),
             is_repeated: true,
             ..request
         };
         let on_reply = move |reply| match reply {
-            Some(ReadReply::NoRoom) => calls.post(vec![(to, again, on_reply)]),
+            // One repetition is enough, because the repeated read is the first key of its batch.
+            Some(ReadReply::NoRoom) => calls.post(vec![(target, repeated, on_reply)]),
             reply => on_reply(reply),
         };
         self.calls
-            .submit(vec![(owner, request, Box::new(on_reply))]);
+            .submit(vec![(replica, request, Box::new(on_reply))]);
     }
 }
 
-/// Asks an owner for the keys of these requests, which are for the same placement.
-fn fetch_as_owner(
-    owner: &mut SplitStoreClient,
+/// Makes one `fetch_as_owner` call for these requests, which must all name the same placement.
+fn fetch_batch(
+    client: &mut SplitStoreClient,
     requests: &[ReadRequest],
     on_sent: &dyn Fn(),
 ) -> thrift::Result<Vec<ReadReply>> {
     let keys = requests.iter().map(|request| request.key.clone()).collect();
     let placement_id = requests[0].placement_id as i64;
-    owner.send(|sender| sender.fetch_as_owner(keys, placement_id))?;
+    client.send(|sender| sender.fetch_as_owner(keys, placement_id))?;
     on_sent();
-    let results = owner.receive(|receiver| receiver.fetch_as_owner(Vec::new(), 0))?;
-    let held = results.into_iter().map(from_read_result);
-    let mut replies: Vec<ReadReply> = held.map(ReadReply::Held).collect();
-    // An owner answers at least the first key, or refuses.
+    // The receiving half only reads the reply. It discards its arguments instead of sending them.
+    let results = client.receive(|receiver| receiver.fetch_as_owner(Vec::new(), 0))?;
+    let entries = results.into_iter().map(from_read_result);
+    let mut replies: Vec<ReadReply> = entries.map(ReadReply::Held).collect();
+    // A replica answers at least the first key unless it refuses the call. An empty reply must not be padded
+    // with `NoRoom`, because the same request would then be repeated without making progress.
     if !replies.is_empty() {
         replies.resize_with(requests.len(), || ReadReply::NoRoom);
     }
     Ok(replies)
 }
 
-/// The replies to requests whose call failed.
-fn replies_to_failed(
+/// Returns the replies to the requests of a failed call. If the replica was unreachable, this also reports it
+/// to the failure detector. After any other error, the returned list is empty.
+fn on_failed_call(
     node: &Node,
-    owner: &Location,
+    replica: &Location,
     requests: &[ReadRequest],
     error: &Error,
 ) -> Vec<ReadReply> {
-    debug!("{error}");
+    debug!("a forwarded read failed: {error}");
     if !error.is_unreachable() {
         return Vec::new();
     }
-    node.report_unreachable(owner, error);
+    node.report_unreachable(replica, error);
     let is_refused = error.refuses_connections();
     let reply = |_| ReadReply::Unreachable { is_refused };
     requests.iter().map(reply).collect()

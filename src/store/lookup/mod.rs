@@ -1,7 +1,18 @@
-//! `Lookup`: finds the latest entry of a key, in this node's table or at another owner.
+//! `Lookup`: finds the latest committed entry of a key, in this node's table or at another replica.
 //!
-//! Reads and writes both start with it. It returns the newest acknowledged entry or a newer one, and never
-//! the copy of a write that is not finished: it waits for that. Calls `cluster`, `storage` and `legacy`.
+//! Reads and writes both start with a lookup. It returns the newest acknowledged entry of the key or a newer
+//! committed entry, and never a pending write. A lookup has these steps:
+//!
+//! 1. The routing snapshot names the first live replica of the key. If that replica is another node, the read
+//!    is forwarded there (`forwarder`), and that node takes the remaining steps.
+//! 2. The replica reads its table.
+//! 3. If the entry is pending, the replica waits for the write to commit and reads the table again. It must not
+//!    return the pending entry, which may still be rolled back. It must not return an older entry either,
+//!    because the coordinator may already have acknowledged the write.
+//! 4. The replica checks again that it may answer for the key. It may have been paused or replaced while it
+//!    was reading, and its entry could then be stale.
+//!
+//! This module calls `cluster`, `storage` and `legacy`.
 
 mod forwarder;
 
@@ -26,26 +37,31 @@ use crate::store::storage::Storage;
 use crate::store::versions::Entry;
 use crate::sys::Instant;
 
-/// The most bytes of values in one reply. The keys beyond it are left to another call, so that
-/// a message is never too large, whatever its first value is.
+/// The maximum size of the values in one reply, in bytes. The keys that do not fit are left for another call.
+/// The first value is always included, however large it is.
 const MAX_REPLY: usize = 1024 * 1024;
 
-/// The pause before a copy is read again whose coordinator is gone.
-const GONE_PAUSE: Duration = Duration::from_millis(10);
+/// How long a read pauses for the replay of a pending write whose coordinator is gone.
+const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
-/// A key that another node has to be asked for.
+/// The result of trying to read one key. The outer None means that no replica has answered. The inner None
+/// means that a replica has answered and has no entry for the key.
+type Answer = Option<Option<Entry>>;
+
+/// A key that must be read from another node.
 struct RemoteKey<'a> {
-    /// The index among the keys of the call.
+    /// The index of the key in the caller's list of keys.
     index: usize,
     key: Key<'a>,
-    /// The owner to ask, as an owner in this placement.
+    /// The placement by which the read was routed.
     placement_id: u64,
-    owner: NodeId,
-    /// The owner's reply had no room for the value before.
+    /// The first live replica of the key in that placement.
+    replica: NodeId,
+    /// Whether the read is being repeated because an earlier reply had no room for the value.
     is_repeated: bool,
 }
 
-/// Reads entries where the routing says. Shared by threads.
+/// Reads entries from the replicas that the routing snapshot names. Shared between threads.
 pub(crate) struct Lookup {
     view: Arc<View>,
     peers: Arc<Peers>,
@@ -73,11 +89,13 @@ impl Lookup {
         })
     }
 
-    /// The newest acknowledged entries of these keys, or newer ones, from their read owners and,
-    /// if it `asks_legacy` nodes, from those that own them too.
+    /// Returns the latest committed entry of each key, read from the key's first live replica.
+    ///
+    /// If `asks_legacy` is true, the keys that this node reads itself are also looked up on the legacy nodes
+    /// that own them. A replica that answers a forwarded read always does that.
     ///
     /// # Errors
-    /// No owner of one of them could be asked until the deadline.
+    /// Fails if there is a key for which no replica answered before the deadline.
     pub fn read_latest(
         &self,
         keys: &[Key<'_>],
@@ -91,14 +109,15 @@ impl Lookup {
         })
     }
 
-    /// [`read_latest`](Lookup::read_latest) of the keys whose owners can be asked until the deadline. No
-    /// result for others.
+    /// Works like [`read_latest`](Lookup::read_latest), but does not fail. The answer for a key is None if no
+    /// replica answered before the deadline.
     pub fn read_available(
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
         asks_legacy: bool,
-    ) -> Vec<Option<Option<Entry>>> {
+    ) -> Vec<Answer> {
+        // Each attempt routes the unanswered keys again, so a read follows a failover or a rebalance.
         let attempt = |results: &mut [_]| {
             let remote = self.read_local_keys(keys, results, asks_legacy);
             self.read_remote_keys(remote, results, deadline);
@@ -108,37 +127,37 @@ impl Lookup {
         results
     }
 
-    /// Asks another owner in that placement once. `on_held` gets what it holds, or None without an
-    /// answer, on any thread. Blocks for one call at most.
+    /// Forwards one read to `replica`, which answers as a replica in the given placement. A failed read is not
+    /// retried. `on_answer` may be called on any thread. Blocks for at most one call.
     pub fn start_read(
         &self,
         key: &[u8],
-        (placement_id, owner): (u64, NodeId),
-        on_held: impl FnOnce(Option<Option<Entry>>) + Send + 'static,
+        (placement_id, replica): (u64, NodeId),
+        on_answer: impl FnOnce(Answer) + Send + 'static,
     ) {
         let request = ReadRequest {
             placement_id,
             key: key.to_vec(),
             is_repeated: false,
         };
-        let (peers, to) = (self.peers.clone(), owner.location.clone());
+        let (peers, target) = (self.peers.clone(), replica.location.clone());
         let on_reply = move |reply| match reply {
-            Some(ReadReply::Held(held)) => on_held(Some(held)),
+            Some(ReadReply::Held(entry)) => on_answer(Some(entry)),
             Some(ReadReply::Unreachable { is_refused }) => {
-                peers.on_no_reply(&owner, is_refused);
-                on_held(None);
+                peers.on_no_reply(&replica, is_refused);
+                on_answer(None);
             }
-            Some(ReadReply::NoRoom) | None => on_held(None),
+            Some(ReadReply::NoRoom) | None => on_answer(None),
         };
-        self.forwarder.start(to, request, Box::new(on_reply));
+        self.forwarder.start(target, request, Box::new(on_reply));
     }
 
-    /// Reads the keys without a result that are read at this node. Returns those that are read
-    /// at others.
+    /// Routes each key that has no answer in `results` yet. Reads the keys that this node answers for, and
+    /// returns the keys that must be read from other nodes.
     fn read_local_keys<'a>(
         &self,
         keys: &[Key<'a>],
-        results: &mut [Option<Option<Entry>>],
+        results: &mut [Answer],
         asks_legacy: bool,
     ) -> Vec<RemoteKey<'a>> {
         let mut remote = Vec::new();
@@ -151,164 +170,207 @@ impl Lookup {
                 ReadRoute::Local => {
                     let is_local = || self.view.read_route(*key) == ReadRoute::Local;
                     results[index] = self.read_local(*key, is_local);
-                    local.extend(results[index].is_some().then_some(index));
+                    if results[index].is_some() {
+                        local.push(index);
+                    }
                 }
-                ReadRoute::Remote(placement_id, owner) => remote.push(RemoteKey {
+                ReadRoute::Remote(placement_id, replica) => remote.push(RemoteKey {
                     index,
                     key: *key,
                     placement_id,
-                    owner,
+                    replica,
                     is_repeated: false,
                 }),
+                // The key stays unanswered, and the caller's next attempt routes it again.
                 ReadRoute::Unavailable => (),
             }
         }
+        // A legacy node does not replicate the puts that it receives, so it may have a value that the table lacks.
         if asks_legacy && self.view.node.has_legacy() {
-            let local_keys: Vec<Key<'_>> = local.iter().map(|index| keys[*index]).collect();
-            let entries = local.iter().map(|index| results[*index].take().flatten());
-            let mut held: Vec<Option<Entry>> = entries.collect();
-            self.legacy.read_from_legacy(&local_keys, &mut held, true);
-            for (index, held) in local.into_iter().zip(held) {
-                results[index] = Some(held);
+            let mut local_keys = Vec::with_capacity(local.len());
+            let mut entries = Vec::with_capacity(local.len());
+            for index in &local {
+                local_keys.push(keys[*index]);
+                entries.push(results[*index].take().flatten());
+            }
+            self.legacy
+                .read_from_legacy(&local_keys, &mut entries, true);
+            for (index, entry) in local.into_iter().zip(entries) {
+                results[index] = Some(entry);
             }
         }
         remote
     }
 
-    /// Asks the owners of all keys together, again where a reply had no room. Starts no call
-    /// after the deadline.
+    /// Forwards the reads of all these keys at the same time, and stores the answers in `results`. A key is
+    /// requested again if the reply had no room for its value. No call starts after the deadline.
     fn read_remote_keys(
         &self,
-        mut open: Vec<RemoteKey<'_>>,
-        results: &mut [Option<Option<Entry>>],
+        mut unanswered: Vec<RemoteKey<'_>>,
+        results: &mut [Answer],
         deadline: Instant,
     ) {
-        while !open.is_empty() && Instant::now() < deadline {
-            let requests = open.iter().map(|remote| {
+        while !unanswered.is_empty() && Instant::now() < deadline {
+            let requests = unanswered.iter().map(|remote| {
                 let request = ReadRequest {
                     placement_id: remote.placement_id,
                     key: remote.key.bytes.to_vec(),
                     is_repeated: remote.is_repeated,
                 };
-                (remote.owner.location.clone(), request)
+                (remote.replica.location.clone(), request)
             });
-            let mut replies = self.forwarder.read(requests.collect()).into_iter();
-            open.retain_mut(|remote| match replies.next().flatten() {
-                Some(ReadReply::Held(held)) => {
-                    results[remote.index] = Some(held);
-                    false
+            let replies = self.forwarder.read(requests.collect());
+            let mut to_repeat = Vec::new();
+            for (mut remote, reply) in unanswered.into_iter().zip(replies) {
+                match reply {
+                    Some(ReadReply::Held(entry)) => results[remote.index] = Some(entry),
+                    Some(ReadReply::NoRoom) => {
+                        remote.is_repeated = true;
+                        to_repeat.push(remote);
+                    }
+                    // A failed read is not repeated here, because the key may have another replica by now.
+                    // The caller pauses and then routes the key again.
+                    Some(ReadReply::Unreachable { is_refused }) => {
+                        self.peers.on_no_reply(&remote.replica, is_refused);
+                    }
+                    None => (),
                 }
-                Some(ReadReply::NoRoom) => {
-                    remote.is_repeated = true;
-                    true
-                }
-                Some(ReadReply::Unreachable { is_refused }) => {
-                    self.peers.on_no_reply(&remote.owner, is_refused);
-                    false
-                }
-                None => false,
-            });
+            }
+            unanswered = to_repeat;
         }
     }
 
-    /// What this node holds as an owner in that placement, for as many of the first keys as
-    /// fit a message. None if it may not answer for it.
+    /// Answers a read that a peer has routed by the given placement. Returns the entries of as many keys as fit
+    /// in one reply, starting with the first key.
+    ///
+    /// Returns None if this node may not answer for one of the keys, or if a write of one of them stays pending.
     pub fn read_as_owner(&self, placement_id: u64, keys: &[Key<'_>]) -> Option<Vec<Option<Entry>>> {
         self.throttle.record_call();
-        let may_read = |key: Key<'_>| {
-            let routing = self.view.routing();
-            self.view.is_current(&routing) && routing.may_answer(placement_id, key)
-        };
-        let read = |key: &Key<'_>| {
-            let may_read = || may_read(*key);
-            let held = may_read().then(|| self.read_local(*key, may_read));
-            held.flatten()
-        };
-        let mut held = keys.iter().map(read).collect::<Option<Vec<_>>>()?;
-        self.legacy.read_from_legacy(keys, &mut held, true);
-        cut_to_reply(&mut held);
-        Some(held)
+        let mut entries = Vec::with_capacity(keys.len());
+        for key in keys {
+            // The peer's routing is not enough. If this node has lost its lease or its contact with the
+            // cluster, the other members may have committed writes without it.
+            let may_answer = || {
+                let routing = self.view.routing();
+                self.view.is_current(&routing) && routing.may_answer(placement_id, *key)
+            };
+            if !may_answer() {
+                return None;
+            }
+            entries.push(self.read_local(*key, may_answer)?);
+        }
+        self.legacy.read_from_legacy(keys, &mut entries, true);
+        cut_to_reply(&mut entries);
+        Some(entries)
     }
 
-    /// Reads the table, when the write of what it has is finished. None if that takes too long,
-    /// or if `is_entitled` is false afterwards: the key may have been dropped meanwhile, or an undo missed.
-    fn read_local(&self, key: Key<'_>, is_entitled: impl Fn() -> bool) -> Option<Option<Entry>> {
+    /// Reads a key from this node's table, and waits for the commit if the entry is pending.
+    ///
+    /// Returns None if the entry stays pending for too long, or if `may_answer` returns false after the read.
+    fn read_local(&self, key: Key<'_>, may_answer: impl Fn() -> bool) -> Answer {
         loop {
             match self.storage.table.look_up(key) {
+                // A pending write may still be rolled back or lost, and a value that was read must not
+                // disappear. The table is read again after the wait, because the entry may have been replaced.
                 Some(held) if !held.is_finished => {
                     if !self.wait_for_write(key, held.entry.version) {
                         return None;
                     }
                 }
-                held => return is_entitled().then(|| held.map(|held| held.entry)),
+                held => {
+                    // This check must come after the read. Since the read was routed, this node may have dropped
+                    // the key in a rebalance, or it may have been declared down and have missed a rollback.
+                    if !may_answer() {
+                        return None;
+                    }
+                    return Some(held.map(|held| held.entry));
+                }
             }
         }
     }
 
-    /// Are the writes of these copies finished? Waits for their coordinators.
-    pub fn are_finished(&self, copies: &[(Vec<u8>, i64)]) -> bool {
-        copies
+    /// Waits for each of these pending writes, given as a key and a version, and returns true if none is left
+    /// pending. Stops at the first write that stays pending.
+    pub fn are_finished(&self, writes: &[(Vec<u8>, i64)]) -> bool {
+        writes
             .iter()
             .all(|(key, version)| self.wait_for_write(Key::new(key), *version))
     }
 
-    /// Waits until the coordinator of a write has finished it, for a second at most. False if it
-    /// has not, or is gone: then this node finishes the write itself (`replication::replay`), or waits for
-    /// the later write that has replaced it.
+    /// Waits for the pending write of `key` that has this version. Returns true if the write is not pending any
+    /// more, because it was committed, rolled back or replaced. The caller must then read the key again.
+    ///
+    /// This node asks the write's coordinator, which waits up to 500 ms for the commit before it replies. Returns
+    /// false if the write is still pending then, if the call fails, or if the write is waiting for a replay.
     pub fn wait_for_write(&self, key: Key<'_>, version: i64) -> bool {
         let is_gone = |node: &NodeId| self.view.routing().is_gone(node);
-        let found = self
-            .storage
-            .unfinished
-            .coordinator(key.bytes, version, is_gone);
-        let Some((coordinator, sequence)) = found else {
-            // It is finished, or its copy has just arrived.
+        let pending = &self.storage.unfinished;
+        let Some((coordinator, sequence)) = pending.coordinator(key.bytes, version, is_gone) else {
+            // Either the write is committed, or it has only just arrived and is in the table but not yet among
+            // the pending writes. In the second case, the caller's next read finds it pending and waits again.
             return true;
         };
-        if self.view.routing().is_gone(&coordinator) {
-            if let Some(later) = self.storage.table.look_up(key)
-                && later.entry.version > version
-            {
-                let is_over = later.is_finished || self.wait_for_write(key, later.entry.version);
-                if is_over {
-                    self.storage
-                        .unfinished
-                        .of(&coordinator)
-                        .remove(sequence, version);
-                }
-                return is_over;
-            }
-            debug!("{key} waits until its copy is brought to all owners");
-            self.view.rest(GONE_PAUSE);
-            return false;
+        if is_gone(&coordinator) {
+            return self.wait_for_orphan(key, version, &coordinator, sequence);
         }
         let generation = coordinator.generation;
-        let asked = self.peers.call(&coordinator, |client| {
+        let reply = self.peers.call(&coordinator, |client| {
             client.wait_until_finished(generation, sequence)
         });
-        match asked {
+        match reply {
             Ok(true) => {
-                self.storage
-                    .unfinished
-                    .of(&coordinator)
-                    .remove(sequence, version);
+                // A replica otherwise learns of a commit only from the coordinator's next batch, which may never
+                // come. Both calls name the version, so they leave alone a newer entry that has arrived meanwhile.
+                pending.of(&coordinator).remove(sequence, version);
                 self.storage.table.finish(key, version);
                 true
             }
             Ok(false) => {
-                debug!("{key} waits for a write of {}", coordinator.location);
+                debug!(
+                    "the write of {key} is still pending at its coordinator {}",
+                    coordinator.location
+                );
                 false
             }
             Err(e) => {
-                debug!("{e}");
+                debug!("cannot ask the coordinator whether the write of {key} is committed: {e}");
                 false
             }
         }
     }
+
+    /// Does the work of [`wait_for_write`](Lookup::wait_for_write) for a write whose coordinator is gone.
+    fn wait_for_orphan(
+        &self,
+        key: Key<'_>,
+        version: i64,
+        coordinator: &NodeId,
+        sequence: i64,
+    ) -> bool {
+        // A write that a later write has replaced in the table is never replayed. Its result is final only when
+        // the later write has ended, because a rollback of the later write would skip this write.
+        if let Some(later) = self.storage.table.look_up(key)
+            && later.entry.version > version
+        {
+            let has_ended = later.is_finished || self.wait_for_write(key, later.entry.version);
+            if has_ended {
+                self.storage
+                    .unfinished
+                    .of(coordinator)
+                    .remove(sequence, version);
+            }
+            return has_ended;
+        }
+        // A background thread replays the write (see `replication::replay`). The pause keeps the caller from
+        // retrying in a busy loop until then.
+        debug!("the write of {key} stays pending until it has been replayed to all replicas");
+        self.view.rest(REPLAY_PAUSE);
+        false
+    }
 }
 
-/// Leaves as many of the first entries as fit one reply, at least one.
-pub(super) fn cut_to_reply(held: &mut Vec<Option<Entry>>) {
+/// Truncates `entries` so that their values fit in one reply. The first entry is always kept.
+pub(super) fn cut_to_reply(entries: &mut Vec<Option<Entry>>) {
     let size = |entry: &Option<Entry>| entry.as_ref().map_or(0, Entry::value_len);
-    held.truncate(fitting(held.iter().map(size), MAX_REPLY));
+    entries.truncate(fitting(entries.iter().map(size), MAX_REPLY));
 }

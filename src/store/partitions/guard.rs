@@ -1,7 +1,9 @@
-//! `PartitionGuard`: what a node refuses because other members are not there.
+//! `PartitionGuard`: refuses the client calls that are unsafe while other members are absent.
 //!
-//! * Every call, on the side of a split that stops, and while a restart from disks waits for members.
-//! * To say that a key is missing, while so many members are out of reach that they may have all its copies.
+//! - The guard refuses every call if the cluster uses `--on-split stop` and this node cannot reach a majority.
+//! - It also refuses every call while the cluster is restarting from disk and is waiting for members to start.
+//! - It refuses to report a key as missing while so many members are out of reach that they could be all the
+//!   replicas of the key. The key may then exist on the other side of a network partition.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -22,29 +24,31 @@ use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 use crate::sys::{Instant, Mutex};
 
-/// How long it takes at most to find out that the process of a member that is down has ended, if a member on
-/// its host can tell.
+/// The longest time that it takes to prove that the process of a down member has exited, provided that another
+/// member runs on the same host and can check.
 const PROOF_TIME: Duration = Duration::from_millis(500);
 
-/// Why a node without a quorum refuses.
-const STOPPED: &str = "this node does not reach more than half of the members, and the network stops in a \
-                       split: ask a node on the other side";
+/// The reason that a node without a quorum gives when it refuses a call.
+const NO_QUORUM: &str = "this node cannot reach a majority of the members and has stopped serving \
+                         (--on-split stop); try a node on the other side of the network partition";
 
-/// How long a node that starts gives the members that it knew to answer. Until it has heard them, a
-/// network that runs looks the same as one that has ended.
+/// How long a restarted node waits for the members that it knew before it reports them as missing. Until they
+/// answer, the node cannot tell a running cluster from a cluster that has shut down.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 
-/// Decides whether a call of a client is admitted. Shared by threads.
+/// Decides whether this node may answer a client's call. Shared between threads.
 pub(crate) struct PartitionGuard {
     view: Arc<View>,
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
-    /// How many members there were when none was out of reach. 0 before this node has a list of placements.
-    members_before_split: AtomicUsize,
-    /// Those members. Held to compare and replace them.
-    counted: Mutex<BTreeSet<Location>>,
-    /// Until then the members that this node knew have time to answer before it calls them missing.
-    searches_until: OnceLock<Instant>,
+    /// The size of `counted_members`, which requests can read without a lock. It is 0 until this node has a
+    /// placement list.
+    members_before_partition: AtomicUsize,
+    /// The members that the cluster had before any member went out of reach. The lock is held only to compare
+    /// and replace the set.
+    counted_members: Mutex<BTreeSet<Location>>,
+    /// The time at which `SEARCH_TIME` ends. It is set when this node first finds that members are missing.
+    search_deadline: OnceLock<Instant>,
 }
 
 impl PartitionGuard {
@@ -57,123 +61,153 @@ impl PartitionGuard {
             view: view.clone(),
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
-            members_before_split: AtomicUsize::default(),
-            counted: Mutex::default(),
-            searches_until: OnceLock::default(),
+            members_before_partition: AtomicUsize::default(),
+            counted_members: Mutex::default(),
+            search_deadline: OnceLock::default(),
         })
     }
 
-    /// Counts a client's call. May this node keep its caller waiting? Blocks only just after the start.
+    /// Counts a client's call for the throttle, and checks that this node may accept the call. Blocks only in
+    /// the first seconds after a restart, while the node is looking for its members.
     ///
     /// # Errors
-    /// Too few members have confirmed it for a second, or are there to restore the network.
+    /// Fails if this node has stopped serving for lack of a quorum, or if too many members are missing to
+    /// restore the cluster from disk.
     pub fn admit_call(&self) -> Result<(), StoreError> {
         self.throttle.record_call();
-        let is_agreed = self.view.routing().is_agreed();
-        if is_agreed && let awaited @ [_, ..] = &self.view.agreement.awaited()[..] {
-            return Err(
-                RefusalKind::Unavailable.because(format!("{STOPPED}; {}", waits_for(awaited)))
-            );
+        // The two quorum checks only spare the client a wait that would end in a refusal. Safety does not
+        // depend on them, because each read and write checks `View::is_current` itself.
+        let uses_consensus = self.view.routing().is_agreed();
+        if uses_consensus {
+            let awaited = self.view.agreement.awaited();
+            if !awaited.is_empty() {
+                let reason = format!("{NO_QUORUM}; {}", waits_for(&awaited));
+                return Err(RefusalKind::Unavailable.because(reason));
+            }
         }
         self.check_restore()?;
-        match !is_agreed && self.confirmations.are_lost() {
-            false => Ok(()),
-            true => Err(RefusalKind::Unavailable.because(STOPPED)),
+        if !uses_consensus && self.confirmations.are_lost() {
+            return Err(RefusalKind::Unavailable.because(NO_QUORUM));
         }
+        Ok(())
     }
 
-    /// May this node say that a key is missing?
+    /// Checks that this node may report a key as missing.
     ///
     /// # Errors
-    /// Enough members are out of reach to hold all copies of it.
+    /// Fails if so many members are out of reach that they could be all the replicas of a key.
     pub fn check_missing(&self) -> Result<(), StoreError> {
         let out_of_reach = self.view.node.out_of_reach_count();
-        // There were no more copies than members.
-        let copies = self.members_before_split.load(Relaxed).max(1);
+        let members = self.members_before_partition.load(Relaxed).max(1);
         let routing = self.view.routing();
-        // Where members are agreed upon, nobody answers for such a key.
-        match routing.replicas().filter(|_| !routing.is_agreed()) {
-            Some(replicas) if out_of_reach >= replicas.min(copies) => Err(RefusalKind::Unavailable.because(format!(
-                "keys may be on the other side of a split, at {} out of reach (see storestatus)",
-                counted(out_of_reach, "member")
-            ))),
-            _ => Ok(()),
+        // Under consensus, no node answers for a key whose replicas are all out of reach. A read that has
+        // found no entry can therefore be trusted.
+        if routing.is_agreed() {
+            return Ok(());
         }
+        let Some(replicas) = routing.replicas() else {
+            return Ok(());
+        };
+        // A cluster with fewer members than the replication factor keeps only one replica per member. Without
+        // the minimum, a node that has just joined a single member would call that member's keys missing.
+        if out_of_reach >= replicas.min(members) {
+            return Err(RefusalKind::Unavailable.because(format!(
+                "keys may be on the other side of a network partition, because this node cannot reach {} \
+                 (run storestatus for details)",
+                counted(out_of_reach, "member")
+            )));
+        }
+        Ok(())
     }
 
-    /// [`check_missing`](PartitionGuard::check_missing) for a caller that can wait. While a member has just gone
-    /// out of reach its process may have ended, and is no reason to refuse then.
+    /// Works like [`check_missing`](PartitionGuard::check_missing), but first waits briefly if a member has only
+    /// just gone out of reach. The wait ends at `deadline` at the latest.
     pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), StoreError> {
-        let is_new = |(_, time): &(Location, Duration)| *time < PROOF_TIME;
-        while self.check_missing().is_err()
-            && self.view.node.out_of_reach().iter().any(is_new)
-            && self.view.pause_until(deadline)
-        {}
+        // A member that has crashed counts as out of reach until its exit is proven. Waiting for that proof
+        // avoids refusing reads when there is no network partition.
+        let may_be_proven_soon = |(_, absence): &(Location, Duration)| *absence < PROOF_TIME;
+        while self.check_missing().is_err() {
+            if !self.view.node.out_of_reach().iter().any(may_be_proven_soon) {
+                break;
+            }
+            if !self.view.pause_until(deadline) {
+                break;
+            }
+        }
         self.check_missing()
     }
 
-    /// Remembers how many members there were before one of them went out of reach. A node that has not
-    /// settled since counts those of the last settled placement that it has heard of.
+    /// Updates the set of members that the cluster had before any member went out of reach.
+    ///
+    /// A node that has not settled yet starts from the last settled placement that it has heard of.
     pub fn remember_members(&self, routing: &Routing) {
         let Some(read) = routing.read_placement() else {
             return;
         };
         let members: BTreeSet<_> = read.members().map(|node| node.location.clone()).collect();
-        let (out_of_reach, mut counted) = (self.view.out_of_reach(), self.counted.lock());
+        let out_of_reach = self.view.out_of_reach();
+        let mut counted = self.counted_members.lock();
         if counted.is_empty() {
+            // This node may have joined during a partition, when the placement already lacked the other side.
             counted.extend(members.into_iter().chain(out_of_reach));
         } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
+            // While members are out of reach, the set must not shrink, or this side would take itself for the
+            // whole cluster. It must still grow when nodes join, because they add replicas.
             *counted = members;
         }
-        self.members_before_split.store(counted.len(), Relaxed);
+        self.members_before_partition.store(counted.len(), Relaxed);
     }
 
-    /// Are more than half of the members out of reach?
+    /// Returns true if more than half of the members are out of reach.
     pub fn is_smaller_side(&self) -> bool {
-        2 * self.view.node.out_of_reach_count() > self.members_before_split.load(Relaxed)
+        2 * self.view.node.out_of_reach_count() > self.members_before_partition.load(Relaxed)
     }
 
-    /// Tells which members are missing to restore the network, if they are others than before.
-    pub fn tell_missing(&self, told: &mut Vec<NodeId>) {
+    /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list
+    /// that was logged last, and nothing is logged unless the list has changed.
+    pub fn tell_missing(&self, reported: &mut Vec<NodeId>) {
         let routing = self.view.routing();
-        if routing.missing() != told.as_slice() && Instant::now() >= self.end_of_search() {
-            *told = routing.missing().to_vec();
-            if !told.is_empty() {
-                warn!("{}", waiting_for(told));
+        if routing.missing() != reported.as_slice() && Instant::now() >= self.search_deadline() {
+            *reported = routing.missing().to_vec();
+            if !reported.is_empty() {
+                warn!("{}", missing_members_message(reported));
             }
         }
     }
 
-    /// Does the network run, or can it be restored? Blocks until the end of the search at most.
+    /// Checks that the cluster is running or has enough members to be restored from disk. Blocks until the
+    /// search deadline at most.
     ///
     /// # Errors
-    /// Too many members are missing.
+    /// Fails if too many members are still missing at that deadline.
     fn check_restore(&self) -> Result<(), StoreError> {
         loop {
             let missing = self.view.routing().missing().to_vec();
             if missing.is_empty() {
                 return Ok(());
             }
-            if !self.view.pause_until(self.end_of_search()) {
-                return Err(RefusalKind::Unavailable.because(waiting_for(&missing)));
+            // Just after a restart, the members may be running and may simply not have answered yet.
+            if !self.view.pause_until(self.search_deadline()) {
+                return Err(RefusalKind::Unavailable.because(missing_members_message(&missing)));
             }
         }
     }
 
-    /// When the members that have not answered are called missing.
-    fn end_of_search(&self) -> Instant {
+    /// Returns the time from which members that have not answered are reported as missing. The first call
+    /// starts the timer.
+    fn search_deadline(&self) -> Instant {
         *self
-            .searches_until
+            .search_deadline
             .get_or_init(|| Instant::now() + SEARCH_TIME)
     }
 }
 
-/// Why nobody is served while these members are missing.
-fn waiting_for(missing: &[NodeId]) -> String {
+/// Returns the message that explains why the cluster serves no clients while these members are missing.
+fn missing_members_message(missing: &[NodeId]) -> String {
     let nodes = missing.iter().map(|node| node.location.to_string());
     format!(
-        "the network starts again from its disks and waits for more of its members: start {} (or \
-         see --force-bootstrap)",
+        "the cluster is restarting from its data directories and is waiting for more members; start {} \
+         (if they cannot be started, see --force-bootstrap)",
         nodes.collect::<Vec<_>>().join(", ")
     )
 }

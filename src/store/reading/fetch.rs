@@ -1,4 +1,8 @@
-//! `Fetcher`: answers a client's read of one key or of several.
+//! `Fetcher`: answers a client's read of one key or several keys.
+//!
+//! [`Fetcher::fetch_until`] and [`Fetcher::fetch_many`] handle every case, and block until they have an answer.
+//! The other methods are shortcuts for the common cases. The caller gets the key's route from
+//! [`Fetcher::direct_route`], and then either reads the local table or forwards the read to another replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +21,7 @@ use crate::store::versions::Entry;
 use crate::store::writing::expiry::Expiry;
 use crate::sys::{Instant, thread};
 
-/// Accepts the reads of this node's clients. Shared by threads.
+/// Answers the reads of this node's clients. Shared between threads.
 pub(crate) struct Fetcher {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -43,29 +47,39 @@ impl Fetcher {
         })
     }
 
-    /// The newest acknowledged entry of `key`, or a newer one. Blocks until the deadline at most.
+    /// Returns the latest committed entry of `key`. Blocks until the deadline at most.
     ///
     /// # Errors
-    /// No owner could be asked until then.
+    /// Fails if this node may not serve clients, if no replica answers in time, if an expired value cannot be
+    /// deleted in time, or if the key is not found and may exist on the other side of a network partition.
     pub fn fetch_until(&self, key: &[u8], deadline: Instant) -> Result<Option<Entry>, StoreError> {
-        let held = self.read_for_client(&[Key::new(key)], deadline)?;
-        let held = held.into_iter().next().flatten();
-        log_found(key, held.as_ref());
-        Ok(held)
+        let entries = self.read_for_client(&[Key::new(key)], deadline)?;
+        let entry = entries.into_iter().next().flatten();
+        log_found(key, entry.as_ref());
+        Ok(entry)
     }
 
-    /// Where `key` is read first. Unavailable if only [`fetch_until`](Fetcher::fetch_until) can answer.
+    /// Returns the route for a direct read of `key`. If the route is `Unavailable`, the caller must use
+    /// [`fetch_until`](Fetcher::fetch_until) instead.
     pub fn direct_route(&self, key: Key<'_>) -> ReadRoute {
-        match !self.view.node.has_legacy() && self.guard.admit_call().is_ok() {
-            true => self.view.read_route(key),
-            false => ReadRoute::Unavailable,
+        // Only `fetch_until` can consult legacy nodes, or tell the client why a call is refused.
+        if self.view.node.has_legacy() || self.guard.admit_call().is_err() {
+            return ReadRoute::Unavailable;
         }
+        self.view.read_route(key)
     }
 
-    /// The entry of a key that is still read here, if its write is finished and it does not expire. Never blocks.
+    /// Returns the entry of `key` from the local table if it is committed, it has no expiry time, and this node
+    /// still answers for the key. Returns None otherwise, and the caller must then use
+    /// [`fetch_until`](Fetcher::fetch_until). Never blocks.
     pub fn lasting_entry(&self, key: Key<'_>) -> Option<Entry> {
-        let held = self.storage.table.look_up(key);
-        let held = held.filter(|held| held.is_finished && held.entry.expires_at().is_none())?;
+        let held = self.storage.table.look_up(key)?;
+        // A pending write must be waited for, and an expired value must be deleted. Both would block.
+        if !held.is_finished || held.entry.expires_at().is_some() {
+            return None;
+        }
+        // The caller checked the route before this read. The thread may have been paused since then, and if
+        // the node has been replaced in the meantime, its entry may be stale.
         if self.view.read_route(key) != ReadRoute::Local {
             return None;
         }
@@ -73,62 +87,73 @@ impl Fetcher {
         Some(held.entry)
     }
 
-    /// Starts the read of a key at that other owner in that placement. `on_done` gets the result, on any
-    /// thread. Blocks for one call at most.
+    /// Forwards a read to another replica. `route` consists of the id of the read placement and the replica.
+    /// `on_done` gets the result and may be called on any thread. Blocks for at most one call.
     pub fn start_fetch(
         self: &Arc<Self>,
         key: &[u8],
-        owner: (u64, NodeId),
+        route: (u64, NodeId),
         on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
     ) {
-        let (fetcher, asked, deadline) = (self.clone(), key.to_vec(), call_deadline());
-        self.lookup.start_read(key, owner, move |answer| {
-            if let Some(held) = answer.filter(|held| fetcher.may_answer(held.as_ref())) {
-                log_found(&asked, held.as_ref());
-                return on_done(Ok(held.map(|entry| fetcher.dated(entry))));
+        let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());
+        self.lookup.start_read(key, route, move |answer| {
+            if let Some(entry) = answer
+                && fetcher.is_final_answer(entry.as_ref())
+            {
+                log_found(&owned_key, entry.as_ref());
+                on_done(Ok(entry.map(|entry| fetcher.with_expiry_date(entry))));
+                return;
             }
-            // It takes longer. Without a thread the connection is closed.
+            // The full read can block, and this callback must not, so the read moves to a thread of its own. If
+            // no thread can be started, `on_done` is dropped, which closes the client's connection.
             let thread = thread::Builder::new().name("reader".into());
-            let _ = thread.spawn(move || on_done(fetcher.fetch_until(&asked, deadline)));
+            let _ = thread.spawn(move || on_done(fetcher.fetch_until(&owned_key, deadline)));
         });
     }
 
-    /// Is this what a client gets, or is there more to do? What has expired is deleted first.
-    fn may_answer(&self, held: Option<&Entry>) -> bool {
-        held.map_or_else(
-            || self.guard.check_missing().is_ok(),
-            |entry| !entry.has_expired(self.view.node.time()),
-        )
+    /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
+    /// has expired, or if there is no entry and the key may exist on the other side of a network partition.
+    fn is_final_answer(&self, entry: Option<&Entry>) -> bool {
+        match entry {
+            Some(entry) => !entry.has_expired(self.view.node.time()),
+            None => self.guard.check_missing().is_ok(),
+        }
     }
 
-    /// The entries of several keys: of as many of the first ones, at least one, as
-    /// have values that fit one message.
+    /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.
+    /// The first key is always answered.
     ///
     /// # Errors
-    /// No owner of one of them could be asked in time.
+    /// Fails if any of the keys cannot be read, for the same reasons as [`fetch_until`](Fetcher::fetch_until).
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
-        let mut held = self.read_for_client(&keys, call_deadline())?;
-        cut_to_reply(&mut held);
-        Ok(held)
+        let mut entries = self.read_for_client(&keys, call_deadline())?;
+        cut_to_reply(&mut entries);
+        Ok(entries)
     }
 
-    /// The newest acknowledged entries of these keys, or newer ones.
+    /// Returns the latest committed entries of these keys, after their expired values have been deleted.
     fn read_for_client(
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         self.guard.admit_call()?;
-        let mut held = self.lookup.read_latest(keys, deadline, true)?;
-        // What the clock of its primary lets live stays, and is not asked for twice.
-        let mut asked = BTreeSet::new();
+        let mut entries = self.lookup.read_latest(keys, deadline, true)?;
+        // An expired value is deleted instead of just being hidden. Otherwise a node with a slower clock could
+        // return the value after this node has reported it as missing.
+        //
+        // The primary's clock decides, and the primary may keep the value. Each version is therefore submitted
+        // only once. The set includes the version, because another expired value may replace the first.
+        let mut submitted = BTreeSet::new();
         loop {
             let now = self.view.node.time();
             let mut expired = Vec::new();
-            for (key, entry) in keys.iter().zip(&held) {
-                let entry = entry.as_ref().filter(|entry| entry.has_expired(now));
-                if entry.is_some_and(|entry| asked.insert((*key, entry.version))) {
+            for (key, entry) in keys.iter().zip(&entries) {
+                let Some(entry) = entry else {
+                    continue;
+                };
+                if entry.has_expired(now) && submitted.insert((*key, entry.version)) {
                     expired.push(key.bytes);
                 }
             }
@@ -136,19 +161,19 @@ impl Fetcher {
                 break;
             }
             self.expiry.expire(expired.into_iter(), deadline)?;
-            held = self.lookup.read_latest(keys, deadline, true)?;
+            entries = self.lookup.read_latest(keys, deadline, true)?;
         }
-        if held.iter().any(Option::is_none) {
+        // A tombstone shows that a key was deleted. A key without any entry may instead have had all its
+        // replicas on the other side of a network partition.
+        if entries.iter().any(Option::is_none) {
             self.guard.wait_for_missing(deadline)?;
         }
-        Ok(held
-            .into_iter()
-            .map(|held| Some(self.dated(held?)))
-            .collect())
+        let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));
+        Ok(entries.into_iter().map(for_client).collect())
     }
 
-    /// An entry as a client gets it: with the date of its expiry.
-    fn dated(&self, mut entry: Entry) -> Entry {
+    /// Converts the expiry time of an entry from cluster time to the wall-clock date that a client expects.
+    fn with_expiry_date(&self, mut entry: Entry) -> Entry {
         let date = entry.expires_at().map(|time| self.view.node.date_of(time));
         if date != entry.expires_at() {
             entry.value = entry.value.map(|value| value.until(date));
@@ -157,8 +182,9 @@ impl Fetcher {
     }
 }
 
-fn log_found(key: &[u8], held: Option<&Entry>) {
-    if held.is_some_and(|entry| !entry.is_tombstone()) {
+/// Logs `found KEY`, as the original program of 2009 does, if the key has a value.
+fn log_found(key: &[u8], entry: Option<&Entry>) {
+    if entry.is_some_and(|entry| !entry.is_tombstone()) {
         debug!("found {}", Key::new(key));
     }
 }

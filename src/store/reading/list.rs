@@ -1,19 +1,21 @@
-//! Listing: the keys of a store that start with a prefix, in the order of their bytes.
+//! Listing: returns the keys of a store that start with a prefix, sorted by their bytes.
 //!
-//! A table is ordered by hashes, so no node can look up the next key. A page of a listing is found
-//! by a scan of all keys of all members ([`NetworkScan`]), from which the one who asks keeps the
-//! smallest keys from the cursor on, as many as the page may have. Members are told where the page
-//! ends so far, and leave out what lies beyond.
+//! A table is ordered by the hashes of its keys, so no node can look up the next key in byte order. Each page of
+//! a listing therefore takes a scan of all keys on all members ([`NetworkScan`]). The node or client that runs the
+//! listing keeps the smallest keys from the cursor on, as many as fit in the page. It tells the members where
+//! the page ends so far, and they leave out the keys beyond that point.
 //!
-//! So a node holds nothing between two pages, a key costs nothing until somebody lists it, and the
-//! memory is bounded by the page. The price: a page of any size takes a walk through all keys. An
-//! index in the order of bytes would make pages cheap, but every small key a third larger and
-//! every write slower; snapshots of listings would have to be bounded in number, size and time.
-//! `storelist` reads two million keys at a time, so most stores are walked once.
+//! With this design, a node keeps no state between two pages, a key costs nothing until somebody lists it, and
+//! the size of the page bounds the memory. The price is that even a small page takes a scan of all keys.
+//! `storelist` asks for two million keys at a time, so it scans most stores only once.
 //!
-//! A cursor is a key, the first one that may be in the next page. Pages are disjoint, and each has
-//! every key of its part that had a value during the scan. So a key that has one all the while is
-//! listed exactly once.
+//! The alternatives cost more. An index in byte order would make pages cheap, but it would add a third to the
+//! memory of every small key and slow down every write. Snapshots of listings would need limits on their number,
+//! size and lifetime.
+//!
+//! A cursor is the smallest key that the next page may contain. Pages do not overlap, and each page contains
+//! every key in its range that had a value throughout its scan. A key that has a value during the whole listing
+//! is therefore listed exactly once.
 
 use std::sync::Arc;
 
@@ -31,25 +33,25 @@ use crate::store::placement::Placement;
 use crate::store::types::{Client, call_deadline};
 use crate::sys::{Instant, Mutex};
 
-/// The most keys in a page of a node: the longest list in a message.
+/// The maximum number of keys in a page that a node returns. It equals the longest list that a message may have.
 const MAX_PAGE_KEYS: usize = 65_536;
 
-/// The most bytes of keys in it.
+/// The maximum size of the keys in a page that a node returns, in bytes.
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// The smallest keys seen so far, as many as a page may have.
+/// The smallest keys that a scan has found so far, limited to the size of one page.
 struct Selection {
     keys: Vec<ListedKey>,
-    /// The size of all these keys.
+    /// The total size of `keys` in a message.
     bytes: usize,
     max_keys: usize,
     max_bytes: usize,
-    /// The smallest key that was left out.
+    /// The smallest key that did not fit. It becomes the cursor of the next page.
     end: Option<Vec<u8>>,
 }
 
 impl Selection {
-    /// Adds keys before the end.
+    /// Adds keys, which must all be smaller than `end`, and drops the largest keys if the page overflows.
     fn add(&mut self, keys: Vec<ListedKey>) {
         self.bytes += keys.iter().map(size).sum::<usize>();
         self.keys.extend(keys);
@@ -58,28 +60,33 @@ impl Selection {
         }
     }
 
+    /// Drops the largest keys until the remaining keys fit in a page, and moves `end` accordingly.
     fn leave_out_the_largest(&mut self) {
         self.keys.sort_unstable();
         let sizes = self.keys.iter().take(self.max_keys).map(size);
         let count = fitting(sizes, self.max_bytes);
         let left_out = self.keys.split_off(count);
         self.bytes -= left_out.iter().map(size).sum::<usize>();
-        // A single key may be larger than a page.
+        // The first key always stays, even if it alone is larger than a page, so nothing may have been dropped.
         if let Some(first) = left_out.into_iter().next() {
             self.end = Some(first.key);
         }
     }
 }
 
+/// Returns the number of bytes that a listed key takes in a page.
 fn size(listed: &ListedKey) -> usize {
     listed.key.len() + OVERHEAD
 }
 
-/// Lists the keys with that prefix from `cursor` on: the first ones, at most `max_keys` and
-/// `max_bytes` of them, but at least one. `deadline` tells until when each step must be done. Blocks.
+/// Returns the first keys that start with `prefix` and are not smaller than `cursor`. The page is limited to
+/// `max_keys` keys and `max_bytes` bytes, except that one key always fits.
+///
+/// Blocks until all members have been scanned. `deadline` is called before each step of the scan, and returns
+/// the time by which that step must be done.
 ///
 /// # Errors
-/// As for [`NetworkScan::next_chunk`].
+/// Fails for the same reasons as [`NetworkScan::next_chunk`].
 pub(crate) fn list(
     network: &impl Network,
     (prefix, cursor): (&[u8], &[u8]),
@@ -97,19 +104,20 @@ pub(crate) fn list(
     let mut scan = NetworkScan::new(network, range, false);
     while let Some(chunk) = scan.next_chunk(deadline())? {
         selection.add(chunk.keys);
+        // Keys beyond the end cannot be part of this page, so the members need not send them.
         scan.range.limit = selection.end.clone();
     }
     selection.keys.sort_unstable();
     Ok(KeyPage::new(selection.keys, selection.end))
 }
 
-/// Lists the keys of the network for clients that know one node only. Shared by threads.
+/// Lists the keys of the whole cluster for clients that talk to only one node. Shared between threads.
 pub(crate) struct Lister {
     view: Arc<View>,
     peers: Arc<Peers>,
     guard: Arc<PartitionGuard>,
-    /// Held while a page is read from all members, so that this is done for one caller at a time. Guards
-    /// nothing else, and no other request takes it.
+    /// Held while a page is collected from all members, so that this node runs one listing at a time. It guards
+    /// no data, and no other kind of request takes it.
     listing: Mutex<()>,
 }
 
@@ -123,11 +131,12 @@ impl Lister {
         }
     }
 
-    /// A page of the keys of the network with that prefix, from `cursor` on. Blocks for some ten
-    /// seconds at most.
+    /// Returns a page of at most `limit` keys that start with `prefix`, beginning at `cursor`. Blocks for about
+    /// ten seconds at most.
     ///
     /// # Errors
-    /// The limit is not positive; another listing takes long; a member does not answer in time.
+    /// Fails if `limit` is not positive, if this node may not serve clients, if another listing on this node
+    /// takes too long, or if the members cannot be scanned in time.
     pub fn list_keys(
         &self,
         prefix: &[u8],
@@ -141,11 +150,11 @@ impl Lister {
                 .because(format!("the page limit is {limit}; it must be at least 1")));
         }
         let deadline = call_deadline();
-        let time = deadline.saturating_duration_since(Instant::now());
-        let permit = self.listing.try_lock_for(time);
-        let _permit = permit.ok_or(
-            RefusalKind::Unavailable.because("this node is busy with another listing; try again"),
-        )?;
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let Some(_permit) = self.listing.try_lock_for(time_left) else {
+            let reason = "this node is busy with another listing; try again";
+            return Err(RefusalKind::Unavailable.because(reason));
+        };
         let limits = (max_keys, MAX_PAGE_BYTES);
         list(self, (prefix, cursor), limits, || deadline)
             .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))

@@ -1,7 +1,14 @@
-//! Reading for clients: a `fetch` of keys, or a [`list`] of all keys of the network.
+//! Reads for clients: fetching keys, and listing all keys of the cluster.
 //!
-//! A client gets no expired value, and is not told that a key is missing which may be on the other side
-//! of a split. Calls `lookup` and `splits`, and `writing` to delete what has expired.
+//! - `fetch` answers a client's read of one key or several keys.
+//! - `scan` returns this node's share of all keys, page by page.
+//! - [`network_scan`] combines the scans of all members into one pass over the whole store.
+//! - [`list`] turns such a pass into a page of keys in sorted order.
+//!
+//! These modules add two guarantees to a plain lookup. A client never gets a value that has expired, and it is
+//! never told that a key is missing if the key may exist on the other side of a network partition.
+//!
+//! This module calls `lookup` and `partitions`, and it calls `writing` to delete expired values.
 
 pub(super) mod fetch;
 pub mod list;

@@ -1,14 +1,16 @@
-//! `NetworkScan`: reads all keys of a store, while nodes join and leave.
+//! `NetworkScan`: reads all keys of a store, even while nodes join and leave.
 //!
-//! Each key is read at its primary. All members are asked for the same stripes of their tables,
-//! and reply only while they are settled in the placement that is asked for. If one of them
-//! refuses or fails, these stripes are discarded and read again when the network has settled.
-//! So each key that exists during the whole scan is read exactly once.
+//! Every table is divided into the same 256 *stripes*, and a key belongs to the same stripe on every node. A scan
+//! asks all members for the same stripes, and each member returns the keys for which it is the primary. A member
+//! replies only while it is settled in the placement that the call names, so all replies agree on the primary of
+//! each key. If any member refuses or fails, the scan discards those stripes and reads them again when the
+//! cluster has settled. A key that exists during the whole scan is therefore read exactly once.
 //!
-//! A key that is written during the scan may or may not be included. Keys that only legacy
-//! nodes hold are not.
+//! A key that is written during the scan may or may not be included. Keys that exist only on legacy nodes are
+//! never included.
 //!
-//! Memory: a page of each node, or one stripe, which is a 256th of what is read.
+//! The scan holds one page from each member in memory. If a stripe is larger than that, it holds the whole
+//! stripe, which is 1/256 of the data that it reads.
 
 use std::time::Duration;
 
@@ -24,27 +26,27 @@ use crate::store::table::{Cursor, STRIPES, stripe_of};
 use crate::store::types::Client;
 use crate::sys::{Instant, processor_time, thread};
 
-/// How long a program waits until a chunk can be read.
+/// How long a command waits for the cluster to settle, so that the next chunk can be read.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The pause before the network is asked again.
+/// The pause before the members are asked again after a failed attempt.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Who waits for longer is told why.
-const TELL_AFTER: Duration = Duration::from_secs(2);
+/// How long a scan waits before it logs a warning with the reason for the wait.
+const WARN_AFTER: Duration = Duration::from_secs(2);
 
-/// Calls in flight at the same time.
+/// The number of members that are called at the same time.
 const PARALLEL: usize = 8;
 
-/// Who scans: a client, or a node.
+/// The access to a cluster that a scan needs. Both clients and nodes implement it.
 pub trait Network: Sync {
-    /// The current placement, as far as it is known now.
+    /// Returns the cluster's current placement, as far as this client or node knows it.
     fn placement(&self) -> Placement;
 
-    /// Calls a member. Blocks for some seconds at most.
+    /// Runs `body` with a connection to `member`. Blocks for a few seconds at most.
     ///
     /// # Errors
-    /// See [`Error`]; it names the member.
+    /// Fails if the call fails. The [`Error`] names the member.
     fn call<T>(
         &self,
         member: &Location,
@@ -55,33 +57,35 @@ pub trait Network: Sync {
 /// A scan in progress.
 pub struct NetworkScan<'a, N> {
     network: &'a N,
-    /// The keys that are read from now on.
+    /// The range of keys to read. The caller may narrow it between two chunks.
     pub range: KeyRange,
     with_values: bool,
-    /// In which the members were settled when they were asked last.
+    /// The placement in which all members were settled when the previous chunk was read.
     placement: Option<Placement>,
-    /// The first stripe that is not read yet.
+    /// The first stripe that has not been read yet.
     next: usize,
 }
 
-/// All keys of some stripes, in no order.
+/// The keys of one or more complete stripes.
 pub struct Chunk {
-    /// The keys.
+    /// The keys, in no particular order.
     pub keys: Vec<ListedKey>,
-    /// The number of stripes.
+    /// The number of stripes that the chunk covers.
     pub stripes: usize,
 }
 
-/// What one member has of the next stripes.
+/// The keys that one member has returned for the next chunk.
 struct Part {
     keys: Vec<ListedKey>,
-    /// The first stripe of which it may have more.
+    /// The first stripe that the member has not returned completely.
     end: usize,
+    /// Whether the member is busy serving clients.
     is_busy: bool,
 }
 
 impl<'a, N: Network> NetworkScan<'a, N> {
-    /// A scan of all keys of that range, with their values or without. Makes no call yet.
+    /// Creates a scan of the keys in `range`, which also returns their values if `with_values` is true. No member
+    /// is called yet.
     pub fn new(network: &'a N, range: KeyRange, with_values: bool) -> NetworkScan<'a, N> {
         NetworkScan {
             network,
@@ -92,52 +96,60 @@ impl<'a, N: Network> NetworkScan<'a, N> {
         }
     }
 
-    /// Reads the next stripes at all members: at least one, and as many as each member returns
-    /// completely. None after the last ones. Waits until the network is settled.
+    /// Reads the next stripes from all members, or returns None if all stripes have been read. The chunk has at
+    /// least one stripe, and as many more as every member has returned completely. Waits until the cluster is
+    /// settled.
     ///
     /// # Errors
-    /// Not done at the deadline, and why; members do not know the method; keys may be on the
-    /// other side of a split.
+    /// Fails with the last error if the chunk cannot be read before the deadline. Fails at once if a member does
+    /// not support scans, or if keys may be on the other side of a network partition.
     pub fn next_chunk(&mut self, deadline: impl Into<Instant>) -> Result<Option<Chunk>, Error> {
         let deadline = deadline.into();
-        let (began, mut has_told) = (Instant::now(), false);
-        let before = processor_time();
-        let mut why = Error::NoPeer("not all keys could be read in time".into());
+        let began = Instant::now();
+        let mut has_warned = false;
+        let processor_time_before = processor_time();
+        let mut last_error = Error::NoPeer("not all keys could be read in time".into());
         while self.next < STRIPES {
             if Instant::now() >= deadline {
-                return Err(why);
+                return Err(last_error);
             }
-            why = match self.read_parts() {
-                Ok(parts) => return Ok(Some(self.complete(parts, before))),
+            last_error = match self.read_parts() {
+                Ok(parts) => return Ok(Some(self.merge_parts(parts, processor_time_before))),
+                // A member sends `Refused` if a retry can help, for example during a rebalance. Any other
+                // exception would be repeated on every attempt, so the scan gives up.
                 Err(e) if matches!(e, Error::Remote(..)) && !e.is_refused() => return Err(e),
                 Err(e) => e,
             };
-            debug!("reading the stripes from {} again: {why}", self.next);
-            if began.elapsed() > TELL_AFTER && !has_told {
-                warn!("waiting until all keys can be read: {why}");
-                has_told = true;
+            debug!("retrying the scan from stripe {}: {last_error}", self.next);
+            if began.elapsed() > WARN_AFTER && !has_warned {
+                warn!("waiting until all keys can be read: {last_error}");
+                has_warned = true;
             }
             thread::sleep(RETRY);
         }
         Ok(None)
     }
 
+    /// Reads the next stripes from every member. Fails if the call to any member fails.
     fn read_parts(&mut self) -> Result<Vec<Part>, Error> {
+        // The placement is put back only on success, so the attempt after a failure looks it up again.
         let known = self.placement.take();
         let placement = known.unwrap_or_else(|| self.network.placement());
         let members: Vec<&Location> = placement.members().map(|node| &node.location).collect();
         let read = |member: &&Location| self.read_part(member, placement.id());
         let parts = parallel_map(&members, PARALLEL, read);
-        // Fewer than members if a thread has panicked.
+        // There are fewer parts than members if a thread has panicked. Continuing would silently omit keys.
         if parts.is_empty() || parts.len() < members.len() {
-            return Err(Error::NoPeer("no member of the store is known".into()));
+            return Err(Error::NoPeer(
+                "cannot scan the store, because none of its members is known".into(),
+            ));
         }
         let parts = parts.into_iter().collect::<Result<_, _>>()?;
         self.placement = Some(placement);
         Ok(parts)
     }
 
-    /// Pages of one member from the stripe `next` on, until that one is complete.
+    /// Reads pages from one member until it has returned all its keys in the stripe `self.next`.
     fn read_part(&self, member: &Location, placement_id: u64) -> Result<Part, Error> {
         let mut cursor = Cursor {
             stripe: self.next,
@@ -149,12 +161,13 @@ impl<'a, N: Network> NetworkScan<'a, N> {
                 let (at, range) = ((&cursor).into(), self.range.clone());
                 let mut page = node.scan(placement_id as i64, at, range, self.with_values)?;
                 let next = page.next_page.take().map(Cursor::try_from).transpose()?;
-                match &next {
-                    Some(next) if next.place() <= cursor.place() => {
-                        Err("the next page does not start after this one".into())
-                    }
-                    _ => Ok((page, next)),
+                // The cursor must advance, or a faulty member could keep this loop running forever.
+                if let Some(next) = &next
+                    && next.place() <= cursor.place()
+                {
+                    return Err("invalid reply to a scan: the cursor did not advance".into());
                 }
+                Ok((page, next))
             })?;
             keys.append(&mut page.keys);
             match next {
@@ -170,20 +183,23 @@ impl<'a, N: Network> NetworkScan<'a, N> {
         }
     }
 
-    /// The keys of the stripes that all members have returned completely. This thread had worked so
-    /// much `before`.
-    fn complete(&mut self, parts: Vec<Part>, before: Duration) -> Chunk {
-        let (first, is_busy) = (self.next, parts.iter().any(|part| part.is_busy));
+    /// Combines the members' parts into a chunk, and advances the scan past the stripes of that chunk.
+    /// `processor_time_before` is the processor time that this thread had used when it started on the chunk.
+    fn merge_parts(&mut self, parts: Vec<Part>, processor_time_before: Duration) -> Chunk {
+        let first = self.next;
+        let is_busy = parts.iter().any(|part| part.is_busy);
+        // Only the stripes that every member has completed count. Keys of later stripes are discarded and read
+        // again, because they could be returned twice if they moved to another member before the next chunk.
         self.next = parts.iter().map(|part| part.end).min().unwrap_or(first);
         let mut keys = Vec::new();
-        let is_read = |key: &ListedKey| stripe_of(Key::new(&key.key)) < self.next;
+        let is_in_chunk = |key: &ListedKey| stripe_of(Key::new(&key.key)) < self.next;
         for mut part in parts {
-            // They are in the order of their stripes.
-            let read = part.keys.partition_point(is_read);
-            keys.extend(part.keys.drain(..read));
+            // A member returns its keys in the order of their stripes, so a binary search finds the boundary.
+            let count = part.keys.partition_point(is_in_chunk);
+            keys.extend(part.keys.drain(..count));
         }
         if is_busy && self.next < STRIPES {
-            yield_to_clients(before);
+            yield_to_clients(processor_time_before);
         }
         let stripes = self.next - first;
         Chunk { keys, stripes }

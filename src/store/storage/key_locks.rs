@@ -1,8 +1,10 @@
-//! `KeyLocks`: writes of one key follow one another; writes of different keys do not wait
-//! for each other.
+//! `KeyLocks`: the locks with which a primary executes the writes of each key one after another.
 //!
-//! Each key has a lock of its own while it is written, so a batch stops no other keys,
-//! however many keys it has and however long its copies take.
+//! Every key has a lock of its own while it is being written. A batch of writes therefore blocks no other keys,
+//! however many keys it has and however long its replication takes.
+//!
+//! A lock also records the version that is being written. The primary's table gets that version only at the
+//! commit, so until then other threads have to look for it here.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,10 +12,11 @@ use std::sync::Arc;
 use crate::store::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
-/// Parts of the set of locked keys: enough that threads rarely meet in one.
+/// The number of separately locked parts of the set of locked keys. It is large enough that threads rarely
+/// wait for the same part.
 const SHARDS: usize = 64;
 
-/// The keys that are being written. A cheap handle.
+/// The keys that this node is writing. Clones are cheap and share the same locks.
 #[derive(Clone)]
 pub(crate) struct KeyLocks {
     shards: Arc<Vec<Shard>>,
@@ -21,13 +24,14 @@ pub(crate) struct KeyLocks {
 
 #[derive(Default)]
 struct Shard {
-    /// The locked keys, with the largest version that is being written. Held briefly.
+    /// The locked keys, each with the largest version that is being written, or 0 if no version is set yet.
+    /// The mutex is held only briefly.
     locked: Mutex<HashMap<Vec<u8>, i64>>,
-    /// Notified when keys are unlocked.
+    /// Notified whenever a key of this shard is unlocked.
     unlocked: Condvar,
 }
 
-/// A locked key. It is unlocked when this is dropped, by any thread.
+/// The lock on one key. Dropping the guard unlocks the key, and any thread may drop it.
 pub(crate) struct KeyGuard {
     locks: KeyLocks,
     point: u32,
@@ -44,9 +48,10 @@ impl Default for KeyLocks {
 }
 
 impl KeyLocks {
-    /// Locks a key. Blocks until then, or until the deadline: then None.
+    /// Waits until `key` is free and locks it. Returns None if the key is still locked at the deadline.
     ///
-    /// Who locks several keys takes them in their order, so that no two wait for each other.
+    /// A caller that locks several keys must lock them in sorted order, so that two callers cannot wait for
+    /// each other.
     pub fn lock(&self, key: Key<'_>, deadline: Instant) -> Option<KeyGuard> {
         let shard = self.shard(key.point);
         let mut locked = shard.locked.lock();
@@ -62,7 +67,7 @@ impl KeyLocks {
         })
     }
 
-    /// The largest version of the key that is being written here. 0 if none is.
+    /// Returns the largest version of `key` that this node is writing, or 0 if there is no such version.
     pub fn pending_version(&self, key: Key<'_>) -> i64 {
         let locked = self.shard(key.point).locked.lock();
         locked.get(key.bytes).copied().unwrap_or(0)
@@ -74,7 +79,7 @@ impl KeyLocks {
 }
 
 impl KeyGuard {
-    /// A write of the key has this version.
+    /// Records that `version` of the locked key is being written.
     pub fn set_version(&self, version: i64) {
         let mut locked = self.locks.shard(self.point).locked.lock();
         if let Some(pending) = locked.get_mut(&self.key) {
@@ -87,6 +92,8 @@ impl Drop for KeyGuard {
     fn drop(&mut self) {
         let shard = self.locks.shard(self.point);
         shard.locked.lock().remove(&self.key);
+        // The keys of a shard share one condition variable. Waking only one thread could wake a thread that
+        // waits for another key, and leave the thread that waits for this key asleep.
         shard.unlocked.notify_all();
     }
 }

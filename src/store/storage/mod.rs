@@ -1,7 +1,7 @@
-//! `Storage`: what this node holds, in memory and on disk, and whether there is room for more.
+//! `Storage`: the entries that this node holds in memory and on disk, and the checks for room to store more.
 //!
-//! It knows no other node, and calls only `table` and `durable`. Of two entries of a key it keeps the one
-//! with the larger version, in whatever order they come.
+//! Storage never talks to other nodes, and it calls only `table` and `durable`. When it gets two entries of
+//! the same key, it keeps the entry with the larger version, in whichever order they arrive.
 
 pub(super) mod key_locks;
 pub mod pending_writes;
@@ -23,18 +23,18 @@ use crate::store::placement::Key;
 use crate::store::table::{Page, Table};
 use crate::store::versions::Entry;
 
-/// Shared by threads. Each field has its own locks.
+/// This node's data. Shared between threads; each field does its own locking.
 #[derive(Default)]
 pub(crate) struct Storage {
     pub table: Arc<Table>,
     /// The keys that this node is writing as their primary.
     pub locks: KeyLocks,
-    /// The copies in the table that may not be read yet.
+    /// The writes that other nodes have replicated to this node and that must not be read yet.
     pub unfinished: PendingWrites,
-    /// What was on disk when this process started. None when that is not needed any more.
+    /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Table>,
     pub limits: StoreLimits,
-    /// Set before the node joins, if it has a directory.
+    /// The writer of the data directory. If the node has a data directory, this is set before the node joins.
     disk: OnceLock<Disk>,
 }
 
@@ -46,11 +46,17 @@ impl Storage {
         })
     }
 
-    /// Keeps the entries in this directory too, from which these were `recovered`.
+    /// Starts to store entries in `directory` as well as in memory. `recovered` holds the entries that were read
+    /// from that directory.
+    ///
+    /// # Errors
+    /// Fails if the disk's thread cannot be started, or if a directory is attached already.
     pub fn attach(&self, directory: &Directory, recovered: Table) -> Result<(), Error> {
         let (table, locks) = (self.table.clone(), self.locks.clone());
+        // The disk's thread uses this closure to notice that a change is late and could overwrite a newer row.
         let newest = move |key: Key<'_>| {
-            // In this order: a write that ends meanwhile is in the table by then.
+            // The lock must be read before the table. A write that commits in between is in the table by then.
+            // In the opposite order, the write could be missed in both places.
             let pending = locks.pending_version(key);
             pending.max(table.version(key).unwrap_or(0))
         };
@@ -58,69 +64,86 @@ impl Storage {
         let disk = Disk::start(engine, directory.path(), sync, PATIENCE, Box::new(newest));
         if let Err(second) = self.disk.set(disk.map_err(Error::Io)?) {
             second.close();
-            return Err(Error::Usage("a store has one data directory".into()));
+            return Err(Error::Usage(
+                "this store already has a data directory and cannot use a second one".into(),
+            ));
         }
         self.recovered.store(Some(Arc::new(recovered)));
         Ok(())
     }
 
-    /// The disk. It does nothing without a directory.
+    /// Returns the writer of the data directory. Without a data directory, it returns a writer that does nothing.
     pub fn disk(&self) -> &Disk {
         static NONE: LazyLock<Disk> = LazyLock::new(Disk::default);
         self.disk.get().unwrap_or(&NONE)
     }
 
-    /// Keeps a finished entry, unless the table has a newer one. Returns its place in the order of
-    /// what comes to disk.
+    /// Stores a committed entry, unless the table has a newer entry. Returns a receipt with which the caller
+    /// can wait until the entry is on disk.
     pub fn keep(&self, key: Key<'_>, entry: Entry) -> Receipt {
+        // A rebalance compares the recovered entries with the entries of its sources, so they must stay up to date.
         if let Some(recovered) = &*self.recovered.load() {
             recovered.apply(key, entry.clone());
         }
+        // The change is encoded first, because the table takes ownership of the entry.
         let is_durable = self.disk().is_durable();
         let change = is_durable.then(|| Change::write(key, &entry, None));
         let is_kept = self.table.apply(key, entry);
-        self.disk().append(change.filter(|_| is_kept))
+        // A key that has moved here must reach the disk too, or a power failure would lose this replica of it.
+        let change = if is_kept { change } else { None };
+        self.disk().append(change)
     }
 
-    /// The entry that was `read`, or a newer finished one of the table: it has returned with this node, and
-    /// reads find it only when it has moved. So it may be deleted, but not shown.
+    /// Returns this node's own committed entry of `key` if it is newer than `read`, and `read` otherwise.
+    ///
+    /// A node that returns to the cluster can bring an entry that the other replicas lack. Reads find that entry
+    /// only after the rebalance has copied it. A deletion must remove the entry, or the value would appear
+    /// afterwards. The returned entry must not be shown to a client.
     pub fn or_newer(&self, key: Key<'_>, read: Option<Entry>) -> Option<Entry> {
-        let version = read.as_ref().map_or(0, |entry| entry.version);
-        let own = self.table.look_up(key);
-        let newer = own.filter(|own| own.is_finished && own.entry.version > version);
-        newer.map(|own| own.entry).or(read)
+        let read_version = read.as_ref().map_or(0, |entry| entry.version);
+        match self.table.look_up(key) {
+            Some(own) if own.is_finished && own.entry.version > read_version => Some(own.entry),
+            _ => read,
+        }
     }
 
-    /// Checks that a copy fits the limits. That of a deletion has room if its primary has.
+    /// Checks that this node has room for a write that another node has replicated to it.
     ///
     /// # Errors
-    /// Why it does not.
+    /// Fails if the entry exceeds a size limit or the memory limit, or if the disk is full.
     pub fn check_copy(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
-        let mut used = match entry.is_tombstone() {
-            true => 0,
-            false => self.table.bytes(),
+        // A replica whose memory is full still accepts a deletion for which the primary had room.
+        let mut used = if entry.is_tombstone() {
+            0
+        } else {
+            self.table.bytes()
         };
         self.check_room(&mut used, [(key, entry)])
     }
 
-    /// Checks that all these entries together fit the limits when so many bytes are `used`, and
-    /// adds theirs.
+    /// Checks that this node has room for all these entries together. `used` is the number of bytes of memory
+    /// that are already in use, and the function adds the bytes that the entries need.
     ///
     /// # Errors
-    /// Why one of them does not.
+    /// Fails at the first entry that exceeds a size limit or the memory limit, or for which the disk is too full.
     pub fn check_room<'a>(
         &self,
         used: &mut usize,
         entries: impl IntoIterator<Item = (Key<'a>, &'a Entry)>,
     ) -> Result<(), StoreError> {
         for (key, entry) in entries {
-            self.disk().check_room(match entry.is_tombstone() {
-                true => Need::Deletion,
-                false => Need::Value,
-            })?;
-            let growth = match self.limits.memory {
-                usize::MAX => 0,
-                _ => self.table.growth(key, entry),
+            let need = if entry.is_tombstone() {
+                Need::Deletion
+            } else {
+                Need::Value
+            };
+            self.disk().check_room(need)?;
+            // Computing the growth costs a lookup in the table, which is wasted if there is no memory limit.
+            let has_memory_limit = self.limits.memory != usize::MAX;
+            let growth = if has_memory_limit {
+                self.table.growth(key, entry)
+            } else {
+                0
             };
             self.limits
                 .check_sizes(key.bytes.len(), entry.value_len())?;
@@ -130,15 +153,18 @@ impl Storage {
         Ok(())
     }
 
-    /// Does the disk take what this node lacks of a page?
+    /// Returns true if the disk has room for a page of keys that a rebalance has copied. Only the entries that
+    /// are newer than this node's own entries need room.
     pub fn has_room_for(&self, page: &Page) -> bool {
         if self.disk().full().is_none() {
             return true;
         }
-        let entries = page.entries.iter();
-        let new =
-            entries.filter(|(key, entry)| self.table.version(Key::new(key)) < Some(entry.version));
-        let bytes = new.map(|(key, entry)| (key.len() + entry.value_len()) as u64);
-        self.disk().check_room(Need::Page(bytes.sum())).is_ok()
+        let mut bytes = 0;
+        for (key, entry) in &page.entries {
+            if self.table.version(Key::new(key)) < Some(entry.version) {
+                bytes += (key.len() + entry.value_len()) as u64;
+            }
+        }
+        self.disk().check_room(Need::Page(bytes)).is_ok()
     }
 }

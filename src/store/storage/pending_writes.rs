@@ -1,11 +1,15 @@
-//! `PendingWrites`: copies at this node of writes that may not be finished.
+//! `PendingWrites`: the replicated writes that this node has stored but does not yet know to be committed.
 //!
-//! An owner gets a copy before the write is acknowledged. Nobody may read it yet, because it may never
-//! reach the other owners. So it is marked as unfinished, in the table and here.
+//! A replica stores a write before the write is acknowledged. Nobody may read the write yet, because it may
+//! never reach the other replicas. The write is therefore marked as pending, both in the table and here. This
+//! module also records the write's coordinator and the *sequence number* that the coordinator gave it.
 //!
-//! A primary numbers its writes. With each batch of copies it tells up to which number they are finished,
-//! and the marks of those are removed. A read that finds a mark asks the primary and waits (`lookup`). If
-//! the primary is gone, the owner finishes the write itself (`replication::replay`).
+//! A write stops being pending in one of three ways:
+//!
+//! - Each batch from a coordinator names a sequence number below which all its writes are committed. The
+//!   replica then removes the marks of those writes (`replication::receiver`).
+//! - A read that finds a pending write asks the coordinator and waits for the commit (`lookup`).
+//! - If the coordinator is gone, the replica replays the write and commits it (`replication::replay`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,37 +20,38 @@ use crate::store::table::Held;
 use crate::store::versions::Entry;
 use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 
-/// A copy that may not be finished.
+/// A replicated write that this node does not yet know to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingEntry {
-    /// The bytes of its key.
+    /// The bytes of the write's key.
     pub key: Vec<u8>,
-    /// The point of that key.
+    /// The point of the key on the ring.
     pub point: u32,
-    /// Its version.
+    /// The version of the write.
     pub version: i64,
-    /// As in [`PendingWrite`](crate::store::request::PendingWrite).
+    /// The version that the write replaces, if the write depends on the previous entry. See
+    /// [`PendingWrite`](crate::store::request::PendingWrite).
     pub replaces: Option<i64>,
     /// The id of the write, if it is known.
     pub id: Option<WriteId>,
-    /// What becomes of the write if it is finished as this copy says.
+    /// The result that the write will have if it commits with this version.
     pub outcome: WriteOutcome,
 }
 
-/// What to do with an unfinished copy whose coordinator is gone.
+/// What a replica must do with a pending write whose coordinator is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Orphan {
-    /// Bring this, its entry, to all owners.
+    /// Replay the write by sending this entry to all replicas.
     Replay(Entry),
-    /// Nothing yet: a later write of the key is not finished, and may be undone together with this
-    /// one.
+    /// Keep the record for now. A later write of the key is still pending, and a rollback of that write would
+    /// cancel this write too.
     Wait,
-    /// Nothing: the key has a later finished entry, or this one is finished.
+    /// Drop the record. This write or a later write of the key is committed, or the key is not in the table.
     Forget,
 }
 
 impl PendingEntry {
-    /// Its key.
+    /// Returns the key of the write.
     pub fn key(&self) -> Key<'_> {
         Key {
             bytes: &self.key,
@@ -54,7 +59,8 @@ impl PendingEntry {
         }
     }
 
-    /// What to do with the copy, whose coordinator is gone, when the table has that for its key.
+    /// Decides what to do with this write when its coordinator is gone. `held` is the entry that the table has
+    /// for the write's key.
     pub fn orphaned(&self, held: Option<Held>) -> Orphan {
         match held {
             Some(held) if held.is_finished => Orphan::Forget,
@@ -65,38 +71,40 @@ impl PendingEntry {
     }
 }
 
-/// The unfinished copies at one node, by the process that coordinates their writes. Shared by
-/// threads.
+/// The pending writes on this node, grouped by the process that coordinates them. Shared between threads.
 #[derive(Debug, Default)]
 pub struct PendingWrites {
-    /// Held for a look-up.
+    /// The outer lock is held only to find, add or remove a coordinator.
     by_coordinator: Mutex<BTreeMap<NodeId, Arc<Mutex<PendingFromPrimary>>>>,
 }
 
-/// The unfinished copies of one coordinator.
+/// The pending writes that one coordinator has sent to this node.
 #[derive(Debug, Default)]
 pub struct PendingFromPrimary {
     by_sequence: BTreeMap<i64, PendingEntry>,
-    /// Writes with smaller numbers are finished.
-    finished: i64,
+    /// All writes of the coordinator with smaller sequence numbers are committed.
+    committed_before: i64,
 }
 
 impl PendingWrites {
-    /// Locks the copies of a coordinator. The lock is held while a batch of its copies is
-    /// applied to the table, so that the copies of a process that is gone can be listed
-    /// completely.
+    /// Locks the pending writes of `coordinator`, and creates an empty set if there is none.
+    ///
+    /// A replica holds this lock while it applies a batch from the coordinator to the table. A replay that
+    /// starts after the coordinator is declared gone therefore finds every write that was accepted from it.
     pub fn of(&self, coordinator: &NodeId) -> ArcMutexGuard<RawMutex, PendingFromPrimary> {
         let mut all = self.by_coordinator.lock();
-        let copies = match all.get(coordinator) {
-            Some(copies) => copies.clone(),
+        let writes = match all.get(coordinator) {
+            Some(writes) => writes.clone(),
             None => all.entry(coordinator.clone()).or_default().clone(),
         };
+        // The outer lock is released first. Otherwise waiting for one coordinator's batch would block all other
+        // coordinators, and could deadlock with `forget`, which takes the two locks in the opposite order.
         drop(all);
-        copies.lock_arc()
+        writes.lock_arc()
     }
 
-    /// Who coordinates the write of this copy, and its sequence number: one that is not gone, if
-    /// there is one, because that replays the copy of one that is. None if it is finished.
+    /// Returns the coordinator and the sequence number of the pending write that has this key and version, or
+    /// None if no such write is pending.
     pub fn coordinator(
         &self,
         key: &[u8],
@@ -104,92 +112,105 @@ impl PendingWrites {
         is_gone: impl Fn(&NodeId) -> bool,
     ) -> Option<(NodeId, i64)> {
         let found = self.coordinators().into_iter().filter_map(|coordinator| {
-            let copies = self.of(&coordinator);
-            let mut all = copies.by_sequence.iter();
-            let (sequence, _) = all.find(|(_, copy)| copy.version == version && copy.key == key)?;
+            let writes = self.of(&coordinator);
+            let mut all = writes.by_sequence.iter();
+            let (sequence, _) =
+                all.find(|(_, write)| write.version == version && write.key == key)?;
             Some((coordinator, *sequence))
         });
+        // A write has several coordinators if its primary is gone and another replica replays it. Only a live
+        // coordinator can report the commit, and it wins here because false sorts before true.
         found.min_by_key(|(coordinator, _)| is_gone(coordinator))
     }
 
-    /// The keys that have an unfinished copy of that version.
+    /// Returns the keys that have a pending write with this version.
     pub fn keys_at(&self, version: i64) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         for coordinator in self.coordinators() {
-            let copies = self.of(&coordinator);
-            let found = copies
-                .by_sequence
-                .values()
-                .filter(|copy| copy.version == version);
-            keys.extend(found.map(|copy| copy.key.clone()));
+            let writes = self.of(&coordinator);
+            for write in writes.by_sequence.values() {
+                if write.version == version {
+                    keys.push(write.key.clone());
+                }
+            }
         }
         keys
     }
 
-    /// The copies of all coordinators, each of which is locked in turn.
+    /// Returns the pending writes of all coordinators. The iterator locks one coordinator's writes at a time.
     pub fn all(&self) -> impl Iterator<Item = PendingEntry> {
-        let all = self.coordinators().into_iter();
-        let copies = all.flat_map(|coordinator| self.of(&coordinator).all());
-        copies.map(|(_, copy)| copy)
+        let coordinators = self.coordinators().into_iter();
+        let writes = coordinators.flat_map(|coordinator| self.of(&coordinator).all());
+        writes.map(|(_, write)| write)
     }
 
-    /// The processes whose writes have copies here.
+    /// Returns the processes for which this node has a set of pending writes. Some of the sets may be empty.
     pub fn coordinators(&self) -> Vec<NodeId> {
         self.by_coordinator.lock().keys().cloned().collect()
     }
 
-    /// Forgets a coordinator that has no unfinished copies. Called when it is gone.
+    /// Forgets a coordinator that is gone, unless some of its writes are still pending.
     pub fn forget(&self, coordinator: &NodeId) {
-        let copies = self.of(coordinator);
-        if copies.by_sequence.is_empty() {
+        let writes = self.of(coordinator);
+        if writes.by_sequence.is_empty() {
             self.by_coordinator.lock().remove(coordinator);
         }
     }
 }
 
 impl PendingFromPrimary {
-    /// A copy of this write is in the table. One of the same number replaces it: an undo.
-    /// False if the write is known to be finished.
-    pub fn add(&mut self, sequence: i64, mut copy: PendingEntry) -> bool {
-        let is_unfinished = sequence >= self.finished;
-        if is_unfinished {
-            // A replay comes again without its id if its write was skipped. The id is needed to forget that here.
-            let before = self.by_sequence.get(&sequence);
-            let same = before.filter(|before| before.version == copy.version);
-            copy.id = copy.id.or(same.and_then(|same| same.id));
-            self.by_sequence.insert(sequence, copy);
+    /// Records that a write in the table is pending. It replaces an earlier write with the same sequence number,
+    /// which is how a rollback takes the place of the write that it cancels.
+    ///
+    /// Returns false and records nothing if the write is already known to be committed.
+    pub fn add(&mut self, sequence: i64, mut write: PendingEntry) -> bool {
+        // A delayed or repeated batch can arrive after a later batch has reported its writes as committed.
+        if self.is_finished(sequence) {
+            return false;
         }
-        is_unfinished
-    }
-
-    /// Is the write of that number known to be finished?
-    pub fn is_finished(&self, sequence: i64) -> bool {
-        sequence < self.finished
-    }
-
-    /// All writes with smaller numbers are finished. Returns their copies.
-    pub fn finish_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
-        self.finished = self.finished.max(sequence);
-        let mut finished = Vec::with_capacity(self.by_sequence.range(..self.finished).count());
-        while let Some(first) = self.by_sequence.first_entry()
-            && *first.key() < self.finished
+        // A replay is resent without its id once its sender knows that the write was skipped. This node may have
+        // cached the result from the first message, and it needs the id to forget that result.
+        if let Some(previous) = self.by_sequence.get(&sequence)
+            && previous.version == write.version
         {
-            finished.push(first.remove());
+            write.id = write.id.or(previous.id);
         }
-        finished
+        self.by_sequence.insert(sequence, write);
+        true
     }
 
-    /// All unfinished copies, with the numbers of their writes.
+    /// Returns true if the write with this sequence number is known to be committed.
+    pub fn is_finished(&self, sequence: i64) -> bool {
+        sequence < self.committed_before
+    }
+
+    /// Records that all writes with sequence numbers below `sequence` are committed. Removes those writes and
+    /// returns them, so that the caller can mark them as committed in the table.
+    pub fn finish_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
+        // Batches can arrive out of order, and an older batch must not lower the boundary again.
+        self.committed_before = self.committed_before.max(sequence);
+        let count = self.by_sequence.range(..self.committed_before).count();
+        let mut committed = Vec::with_capacity(count);
+        while let Some(first) = self.by_sequence.first_entry()
+            && *first.key() < self.committed_before
+        {
+            committed.push(first.remove());
+        }
+        committed
+    }
+
+    /// Returns all pending writes of this coordinator, each with its sequence number.
     pub fn all(&self) -> Vec<(i64, PendingEntry)> {
         let all = self.by_sequence.iter();
-        all.map(|(sequence, copy)| (*sequence, copy.clone()))
+        all.map(|(sequence, write)| (*sequence, write.clone()))
             .collect()
     }
 
-    /// This one copy is finished.
+    /// Removes the write with this sequence number, provided that it still has this version.
     pub fn remove(&mut self, sequence: i64, version: i64) {
-        let copy = self.by_sequence.get(&sequence);
-        if copy.is_some_and(|copy| copy.version == version) {
+        // A rollback may have replaced the write since the caller looked, and the rollback must stay pending.
+        let write = self.by_sequence.get(&sequence);
+        if write.is_some_and(|write| write.version == version) {
             self.by_sequence.remove(&sequence);
         }
     }
@@ -204,7 +225,7 @@ mod tests {
         NodeId::new(Location::new("10.0.0.1", port).unwrap(), 1)
     }
 
-    fn copy(key: &[u8], version: i64) -> PendingEntry {
+    fn write(key: &[u8], version: i64) -> PendingEntry {
         PendingEntry {
             key: key.to_vec(),
             point: 0,
@@ -220,52 +241,59 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_remembered_until_a_later_write_of_its_key_is_finished() {
+    fn an_orphaned_write_is_remembered_until_a_write_of_its_key_is_committed() {
         let held = |version, is_finished| {
             let value = None;
             let entry = Entry { version, value };
             Some(Held { entry, is_finished })
         };
-        let copy = copy(b"a", 10);
+        let write = write(b"a", 10);
         let entry = held(10, false).unwrap().entry;
-        assert_eq!(copy.orphaned(held(10, false)), Orphan::Replay(entry));
-        assert_eq!(copy.orphaned(held(20, false)), Orphan::Wait);
+        assert_eq!(write.orphaned(held(10, false)), Orphan::Replay(entry));
+        assert_eq!(write.orphaned(held(20, false)), Orphan::Wait);
         for over in [held(10, true), held(20, true), None] {
-            assert_eq!(copy.orphaned(over), Orphan::Forget);
+            assert_eq!(write.orphaned(over), Orphan::Forget);
         }
     }
 
     #[test]
-    fn copies_are_finished_up_to_the_number_that_the_coordinator_sends() {
-        let unfinished = PendingWrites::default();
-        let mut copies = unfinished.of(&node(1));
+    fn writes_are_committed_up_to_the_number_that_the_coordinator_sends() {
+        let pending = PendingWrites::default();
+        let mut writes = pending.of(&node(1));
         for (sequence, key) in [(1, b"a"), (2, b"b"), (3, b"c")] {
-            assert!(copies.add(sequence, copy(key, sequence * 10)));
+            assert!(writes.add(sequence, write(key, sequence * 10)));
         }
-        assert_eq!(copies.finish_before(2), [copy(b"a", 10)]);
-        assert!(copies.is_finished(1) && !copies.is_finished(2));
-        let repeated = copies.add(1, copy(b"a", 10));
-        assert!(!repeated, "a repeated copy is finished");
-        assert!(copies.add(2, copy(b"b", 21)), "an undo replaces the copy");
-        assert_eq!(copies.finish_before(1), [], "an older message");
-        drop(copies);
-        let coordinator = |version| unfinished.coordinator(b"b", version, |_| false);
+        assert_eq!(writes.finish_before(2), [write(b"a", 10)]);
+        assert!(writes.is_finished(1) && !writes.is_finished(2));
+        let repeated = writes.add(1, write(b"a", 10));
+        assert!(!repeated, "a repeated write is already committed");
+        assert!(
+            writes.add(2, write(b"b", 21)),
+            "a rollback replaces the write"
+        );
+        assert_eq!(
+            writes.finish_before(1),
+            [],
+            "an older batch commits nothing"
+        );
+        drop(writes);
+        let coordinator = |version| pending.coordinator(b"b", version, |_| false);
         assert_eq!(coordinator(20), None);
         assert_eq!(coordinator(21), Some((node(1), 2)));
     }
 
     #[test]
-    fn a_coordinator_is_forgotten_when_nothing_is_unfinished() {
-        let unfinished = PendingWrites::default();
-        unfinished.of(&node(1)).add(5, copy(b"a", 7));
-        unfinished.forget(&node(1));
-        assert_eq!(unfinished.coordinators(), [node(1)]);
-        assert_eq!(unfinished.of(&node(1)).all(), [(5, copy(b"a", 7))]);
-        unfinished.of(&node(1)).remove(5, 8);
-        let left = unfinished.of(&node(1)).all();
-        assert_eq!(left.len(), 1, "it was replaced meanwhile");
-        unfinished.of(&node(1)).remove(5, 7);
-        unfinished.forget(&node(1));
-        assert!(unfinished.coordinators().is_empty());
+    fn a_coordinator_is_forgotten_when_none_of_its_writes_is_pending() {
+        let pending = PendingWrites::default();
+        pending.of(&node(1)).add(5, write(b"a", 7));
+        pending.forget(&node(1));
+        assert_eq!(pending.coordinators(), [node(1)]);
+        assert_eq!(pending.of(&node(1)).all(), [(5, write(b"a", 7))]);
+        pending.of(&node(1)).remove(5, 8);
+        let left = pending.of(&node(1)).all();
+        assert_eq!(left.len(), 1, "a write with another version stays pending");
+        pending.of(&node(1)).remove(5, 7);
+        pending.forget(&node(1));
+        assert!(pending.coordinators().is_empty());
     }
 }
