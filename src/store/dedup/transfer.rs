@@ -26,7 +26,7 @@ use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 
 impl Deduplicator {
-    /// Copies the results of recent writes from `source`. The caller has already copied all keys from that source.
+    /// Copies the results of recent writes from `source`. The caller has already copied its keys from there.
     ///
     /// Returns false if the source is not ready, a call fails, or the store stops. Blocks for a few calls.
     pub fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {

@@ -185,7 +185,7 @@ impl Lookup {
                 ReadRoute::Unavailable => (),
             }
         }
-        // A legacy node does not replicate the puts that it receives, so it may have a value that the table lacks.
+        // A legacy node does not replicate the puts that it receives, so it may have a newer value.
         if asks_legacy && self.view.node.has_legacy() {
             let mut local_keys = Vec::with_capacity(local.len());
             let mut entries = Vec::with_capacity(local.len());
@@ -320,7 +320,7 @@ impl Lookup {
         match reply {
             Ok(true) => {
                 // A replica otherwise learns of a commit only from the coordinator's next batch, which may never
-                // come. Both calls name the version, so they leave alone a newer entry that has arrived meanwhile.
+                // come. Both calls name the version, so a newer write that has arrived since stays pending.
                 pending.of(&coordinator).remove(sequence, version);
                 self.storage.table.finish(key, version);
                 true

@@ -1,9 +1,9 @@
 //! Listing: returns the keys of a store that start with a prefix, sorted by their bytes.
 //!
 //! A table is ordered by the hashes of its keys, so no node can look up the next key in byte order. Each page of
-//! a listing therefore takes a scan of all keys on all members ([`NetworkScan`]). The node or client that runs the
-//! listing keeps the smallest keys from the cursor on, as many as fit in the page. It tells the members where
-//! the page ends so far, and they leave out the keys beyond that point.
+//! a listing therefore takes a scan of all keys on all members ([`NetworkScan`]). The node or client that runs
+//! the listing keeps the smallest keys from the cursor on, as many as fit in the page. It tells the members
+//! where the page ends so far, and they leave out the keys beyond that point.
 //!
 //! With this design, a node keeps no state between two pages, a key costs nothing until somebody lists it, and
 //! the size of the page bounds the memory. The price is that even a small page takes a scan of all keys.

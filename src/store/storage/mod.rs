@@ -81,7 +81,7 @@ impl Storage {
     /// Stores a committed entry, unless the table has a newer entry. Returns a receipt with which the caller
     /// can wait until the entry is on disk.
     pub fn keep(&self, key: Key<'_>, entry: Entry) -> Receipt {
-        // A rebalance compares the recovered entries with the entries of its sources, so they must stay up to date.
+        // A rebalance compares the recovered entries with its sources' entries, so they must be kept current.
         if let Some(recovered) = &*self.recovered.load() {
             recovered.apply(key, entry.clone());
         }
