@@ -1,4 +1,9 @@
-//! `Coordinator`: sends rounds of copies until all owners have a write, and then takes it into effect.
+//! `Coordinator`: sends writes to their replicas until all replicas have them, and then commits the writes.
+//!
+//! The coordinator works in rounds. In one round it sends every write to the replicas that have not
+//! acknowledged it, and handles their replies. After each round it commits the writes that are complete.
+//! Most writes need a single round, which runs on the thread that executes the primary's batch. Writes that
+//! take longer are handed to the thread for [stalled writes](super::stalled_writes).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,11 +11,11 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::execution::Execution;
+use super::execution::{Appended, Execution};
 use super::full_disks::FullDisks;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
-use super::sender::{ReplicaResult, send_copies};
+use super::sender::{ReplicaResult, send_writes};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -18,17 +23,28 @@ use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::NodeId;
+use crate::store::rebalance::Routing;
 use crate::store::request::WriteReply;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
-/// How long a batch waits for owners that reply but do not know the members yet.
+/// How long a batch keeps starting new rounds while its replicas reply but do not acknowledge, for example
+/// because they have not yet learned of a membership change.
 const ROUNDS_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long a write waits until this node's routing accounts for new members.
+/// How long a write waits for this node's routing snapshot to reflect a membership change.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The sending side of a write or a replay. Shared by threads.
+/// A replica to which the writes of one key are sent in the current round.
+struct Target {
+    /// The position of the key's execution in the round's list.
+    index: usize,
+    replica: NodeId,
+    /// The version of the key's last write at the time of sending.
+    version: i64,
+}
+
+/// The sending side of replication, for both new writes and replays. It is shared between threads.
 pub(crate) struct Coordinator {
     view: Arc<View>,
     peers: Arc<Peers>,
@@ -37,7 +53,8 @@ pub(crate) struct Coordinator {
     legacy: Arc<LegacyNodes>,
     dedup: Arc<Deduplicator>,
     pub full_disks: FullDisks,
-    /// Writes that are left to the thread for stalled ones. Held briefly.
+    /// The writes that wait to be picked up by the thread for stalled writes. The lock is held only to add
+    /// or take writes.
     stalled: Mutex<Vec<Execution>>,
 }
 
@@ -62,192 +79,274 @@ impl Coordinator {
         })
     }
 
-    /// Brings writes to their owners, and answers those that arrive everywhere soon. The others are
-    /// stalled: their callers ask again by their ids.
-    pub fn replicate(&self, mut open: Vec<Execution>, replies: &mut [WriteReply]) {
+    /// Replicates and commits a primary's batch of writes, and stores their results in `replies`.
+    ///
+    /// Writes that do not reach all replicas quickly continue in the background. Their replies are left
+    /// unchanged, so their callers retry with the same write ids.
+    pub fn replicate(&self, mut executions: Vec<Execution>, replies: &mut [WriteReply]) {
         let until = Instant::now() + ROUNDS_TIMEOUT;
         loop {
-            let all_reached = self.replicate_round(&mut open);
-            self.finish_done(&mut open, replies);
-            if open.is_empty() {
+            let may_retry_soon = self.replicate_round(&mut executions);
+            self.commit_replicated(&mut executions, replies);
+            if executions.is_empty() {
                 return;
             }
-            if !all_reached || !self.view.pause_until(until) {
-                open.iter_mut().for_each(Execution::forget_caller);
-                self.stalled.lock().append(&mut open);
-                return self.view.notify();
+            // The replies of a batch are sent together. Waiting here for one slow replica would therefore
+            // delay the writes of all other keys in the batch.
+            if !may_retry_soon || !self.view.pause_until(until) {
+                break;
             }
         }
+        for execution in &mut executions {
+            execution.detach_requests();
+        }
+        self.stalled.lock().append(&mut executions);
+        self.view.notify();
     }
 
-    /// Takes the writes that have stalled since the last call.
+    /// Removes and returns the writes that have stalled since the last call.
     pub(super) fn take_stalled(&self) -> Vec<Execution> {
         std::mem::take(&mut self.stalled.lock())
     }
 
-    /// Sends what owners lack, to all owners at the same time. False if one did not reply.
-    pub(super) fn replicate_round(&self, open: &mut [Execution]) -> bool {
-        for execution in open.iter_mut() {
+    /// Sends each write to the replicas that have not acknowledged it, all in parallel, and handles the replies.
+    ///
+    /// Returns false if another round is unlikely to succeed soon. That is the case if a replica did not
+    /// reply, if a replica rejected a write that cannot be rolled back, or if this node's disk has failed.
+    pub(super) fn replicate_round(&self, executions: &mut [Execution]) -> bool {
+        // Both steps are repeated in every round. The previous round may have changed a write's version,
+        // and a replayed write may have been skipped since then.
+        for execution in executions.iter_mut() {
             execution.publish_version();
-            execution.check_id(&self.dedup);
+            execution.drop_id_if_skipped(&self.dedup);
         }
-        // They come to disk here while the copies are on their way.
-        let durable = self.append(open);
+        // The local disk syncs while the calls are in flight, so that the two delays overlap.
+        let receipt = self.append_to_disk(executions);
+
+        // The targets are recomputed in every round, because replicas may have joined or died.
         let routing = self.view.routing().clone();
-        let mut targets = Vec::new();
-        for (at, Execution { writes, .. }) in open.iter().enumerate() {
-            let owners = writes.targets(&routing).into_iter();
-            targets.extend(owners.map(|owner| (at, owner, writes.version())));
+        let targets = targets_of(executions, &routing);
+        let mut outgoing = Vec::with_capacity(targets.len());
+        for target in &targets {
+            let writes = &executions[target.index].writes;
+            for write in writes.writes() {
+                outgoing.push((&target.replica, writes, write));
+            }
         }
-        let mut copies = Vec::with_capacity(targets.len());
-        for (at, owner, _) in &targets {
-            let writes = &open[*at].writes;
-            copies.extend(writes.writes().iter().map(|write| (owner, writes, write)));
-        }
-        let mut results = send_copies(&self.peers, routing.current().id(), &copies).into_iter();
-        let mut all_reached = self.storage.disk().wait(durable);
-        let mut behind = BTreeSet::new();
-        let is_kept = |result: &ReplicaResult| match result {
-            ReplicaResult::Kept(placement_id) => routing.counts_copy_at(*placement_id),
-            _ => false,
-        };
-        for (at, owner, version) in targets {
-            let writes = &mut open[at].writes;
-            let of_owner = results.by_ref().take(writes.writes().len());
-            let not_kept: Vec<_> = of_owner.filter(|result| !is_kept(result)).collect();
-            match not_kept.into_iter().next() {
-                None => writes.add_ack(owner, version),
-                Some(ReplicaResult::Unknown) => all_reached = false,
-                Some(ReplicaResult::Newer(newer, finished)) => {
-                    if let Some(entry) = finished {
+        let mut results = send_writes(&self.peers, routing.current().id(), &outgoing).into_iter();
+        // The coordinator is a replica too. If it committed before its own disk had the write, a power cut
+        // could leave an acknowledged write on fewer disks than promised.
+        let mut may_retry_soon = self.storage.disk().wait(receipt);
+
+        let mut out_of_step = BTreeSet::new();
+        for Target {
+            index,
+            replica,
+            version,
+        } in targets
+        {
+            let writes = &mut executions[index].writes;
+            let results_of_replica = results.by_ref().take(writes.writes().len());
+            match first_failure(results_of_replica, &routing) {
+                None => writes.add_ack(replica, version),
+                Some(ReplicaResult::Unknown) => may_retry_soon = false,
+                Some(ReplicaResult::Newer(newer, committed)) => {
+                    // This node has missed a committed entry. It stores the entry, so that the entry
+                    // replaces the superseded write here and can be passed on to the other replicas.
+                    if let Some(entry) = committed {
                         self.losses
                             .compare(&self.storage.table, writes.key(), &entry);
                         self.dedup.on_missed(writes.key(), entry.version);
                         self.storage.keep(writes.key(), entry);
                     }
-                    writes.on_newer(&owner, newer, self.view.node.time());
+                    writes.on_newer(&replica, newer, self.view.node.time());
                 }
                 Some(ReplicaResult::Rejected(error)) => {
-                    debug!("{} rejects a copy: {error}", owner.location);
+                    debug!("replica {} rejected a write: {error}", replica.location);
                     if error.is_disk_full() {
-                        self.full_disks.add(&owner, &error);
+                        self.full_disks.add(&replica, &error);
                     }
-                    all_reached &= writes.give_up(error, &routing);
+                    // Other replicas may have stored the write, so the client cannot be refused until
+                    // a rollback has reached them.
+                    let is_rolling_back = writes.give_up(error, &routing);
+                    may_retry_soon &= is_rolling_back;
                 }
-                Some(ReplicaResult::Kept(_) | ReplicaResult::Fenced) => _ = behind.insert(owner),
+                // The two nodes disagree about the members. The write stays unacknowledged and is sent
+                // again after they have exchanged their membership records.
+                Some(ReplicaResult::Stored(_) | ReplicaResult::Fenced) => {
+                    out_of_step.insert(replica);
+                }
             }
         }
-        behind.iter().for_each(|owner| self.catch_up_with(owner));
-        all_reached
+        for replica in &out_of_step {
+            self.catch_up_with(replica);
+        }
+        may_retry_soon
     }
 
-    /// Starts to bring what stays of each to disk here.
-    fn append(&self, open: &mut [Execution]) -> Receipt {
+    /// Queues the last write of each key for this node's disk, unless it is already queued. Returns the
+    /// receipt to wait for.
+    fn append_to_disk(&self, executions: &mut [Execution]) -> Receipt {
         if !self.storage.disk().is_durable() {
             return Receipt::default();
         }
-        let changed = |execution: &mut Execution| {
-            let change = execution.change()?;
-            // Its receipt follows.
-            execution.appended = (execution.writes.version(), Receipt::LAST);
-            Some(change)
-        };
-        let receipt = self
-            .storage
-            .disk()
-            .append(open.iter_mut().filter_map(changed));
-        for execution in open.iter_mut() {
-            execution.appended.1 = execution.appended.1.min(receipt);
+        let mut changes = Vec::new();
+        for execution in executions.iter_mut() {
+            if let Some(change) = execution.unsaved_change() {
+                changes.push(change);
+                // The real receipt is not known yet. The loop below replaces this placeholder with it.
+                execution.appended = Appended {
+                    version: execution.writes.version(),
+                    receipt: Receipt::LAST,
+                };
+            }
         }
-        open.iter()
-            .map(|execution| execution.appended.1)
-            .max()
-            .unwrap_or_default()
+        let receipt = self.storage.disk().append(changes);
+        let mut latest = Receipt::default();
+        for Execution { appended, .. } in executions {
+            appended.receipt = appended.receipt.min(receipt);
+            latest = latest.max(appended.receipt);
+        }
+        latest
     }
 
-    /// Finishes the writes that all other owners have, and answers them. Drops those that are not
-    /// this process's to finish any more.
-    pub(super) fn finish_done(&self, open: &mut Vec<Execution>, replies: &mut [WriteReply]) {
-        for mut execution in std::mem::take(open) {
+    /// Commits the writes that all other replicas have acknowledged, and stores their results in `replies`.
+    /// Also drops the writes that this process has stopped coordinating. All other writes stay in `executions`.
+    pub(super) fn commit_replicated(
+        &self,
+        executions: &mut Vec<Execution>,
+        replies: &mut [WriteReply],
+    ) {
+        for mut execution in std::mem::take(executions) {
             let routing = self.view.routing();
             if !routing.coordinates(execution.writes.ticket()) {
-                // It was declared down: those that have copies finish them.
+                // This node was declared down and has rejoined as a new process. The replicas replay the
+                // writes of the old process, so this node must neither commit nor roll back those writes.
                 self.abandon(&execution.writes);
                 self.view.return_ticket(execution.writes.into_ticket());
                 continue;
             }
-            let own = self.storage.table.version(execution.writes.key());
-            let own = own.unwrap_or_default();
-            execution.writes.on_own(own);
-            execution.check_id(&self.dedup);
-            let has_all = execution.writes.targets(&routing).is_empty();
-            let may_finish = routing.may_finish(execution.writes.ticket());
-            if has_all && execution.writes.is_superseded() {
+            // The coordinator does not send writes to itself, so it must check its own table for a newer
+            // version. Otherwise it could commit a replay although it has the rollback of that write.
+            let own_version = self.storage.table.version(execution.writes.key());
+            let own_version = own_version.unwrap_or_default();
+            execution.writes.on_own(own_version);
+            execution.drop_id_if_skipped(&self.dedup);
+
+            // This check uses the latest snapshot, so that it includes replicas added during the round.
+            let is_replicated = execution.writes.targets(&routing).is_empty();
+            // A node that has lost contact or its lease may already have been replaced. If it is the key's
+            // only replica, there is no other node whose rejection would stop it from committing.
+            let may_commit = routing.may_finish(execution.writes.ticket());
+            if is_replicated && execution.writes.is_superseded() {
                 self.abandon(&execution.writes);
-                open.extend(on_superseded(
-                    &self.view,
-                    &self.storage,
-                    &self.dedup,
-                    execution,
-                    &routing,
-                ));
-            } else if has_all && may_finish && self.view.is_current(&routing) {
-                self.finish(execution, own, replies);
+                let repeated =
+                    on_superseded(&self.view, &self.storage, &self.dedup, execution, &routing);
+                executions.extend(repeated);
+            } else if is_replicated && may_commit && self.view.is_current(&routing) {
+                self.commit(execution, own_version, replies);
             } else {
-                open.push(execution);
+                executions.push(execution);
             }
         }
     }
 
-    /// Writes are not executed here any more, and are not finished.
+    /// Removes the "running" mark of these writes from the result cache, without recording a result. Call
+    /// this for writes that this node will not commit, or their retries would keep waiting for them.
     pub fn abandon(&self, writes: &KeyWrites) {
-        for id in writes.writes().iter().filter_map(|one| one.id) {
+        for id in writes.writes().iter().filter_map(|write| write.id) {
             self.dedup.recent.abandon(id);
         }
     }
 
-    /// Takes writes into effect here, over the `own` version, remembers their ids, and lets others show them.
-    fn finish(&self, execution: Execution, own: i64, replies: &mut [WriteReply]) {
+    /// Commits the writes of one key. Applies them to this node's table, caches their results, fills in their
+    /// replies and unlocks the key. `own_version` is the version that the table had before the commit.
+    fn commit(&self, execution: Execution, own_version: i64, replies: &mut [WriteReply]) {
         let writes = &execution.writes;
         let key = writes.key();
-        // The copy of what a legacy node has is conditional, and was not put there.
+        // A legacy node gets a write before it is replicated, so after a rollback it still has the cancelled
+        // value and must be updated. The exception is a conditional write, which copies a value from the
+        // legacy node. That value belongs to the legacy node's own client and must stay there.
         if writes.refusal().is_some() && !writes.is_conditional() {
             self.legacy.on_undone(key, writes.version());
         }
         if execution.replay_of.is_some() {
             end_replay(&self.storage, &execution);
         } else if let Some(last) = writes.last() {
+            // This node may hold a dead primary's pending write that the new entry skips. The result of the
+            // skipped write must be forgotten, or its retry would be acknowledged without taking effect.
             let replaces = writes.writes()[0].replaces;
-            let skipped = self.dedup.skipped(key, replaces, own, last.version);
+            let skipped = self.dedup.skipped(key, replaces, own_version, last.version);
             self.dedup.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
         }
+        // The results are cached while the key is still locked, so that the next attempt of a write finds
+        // its result and is not executed again.
         let now = self.view.clock_ms();
         for (nth, write) in writes.writes().iter().enumerate() {
-            // Without an id nobody waits for it.
+            // A write without an id is a replay that no caller is waiting for.
             let Some(id) = write.id else { continue };
             self.dedup.recent.record(id, key.point, write.outcome, now);
-            let reply = execution
-                .indexes
-                .get(nth)
-                .and_then(|index| replies.get_mut(*index));
-            if let Some(reply) = reply {
+            if let Some(&index) = execution.indexes.get(nth)
+                && let Some(reply) = replies.get_mut(index)
+            {
                 *reply = match writes.refusal() {
-                    Some(why) => WriteReply::Refused(why.clone()),
+                    Some(reason) => WriteReply::Refused(reason.clone()),
                     None => WriteReply::Done(write.outcome),
                 };
             }
         }
+        // The ticket is released last. A rebalance that waits for it then finds both the entry and the
+        // results when it copies the key.
         self.view.return_ticket(execution.writes.finish());
     }
 
-    /// Exchanges the membership with an owner that has another placement, and waits until this
-    /// node's routing accounts for it: a write must reach the owners in that placement too, and
-    /// the owner must know who is gone.
-    fn catch_up_with(&self, owner: &NodeId) {
-        match self.view.node.push_pull(&owner.location) {
+    /// Exchanges membership records with a replica that disagrees about the members, and waits until this
+    /// node's routing snapshot reflects the records.
+    ///
+    /// Both directions matter. This node must learn of the key's replicas in the other node's placement, and
+    /// the other node must learn which processes are gone.
+    fn catch_up_with(&self, replica: &NodeId) {
+        match self.view.node.push_pull(&replica.location) {
             Ok(_) => drop(self.view.wait_for_members(CATCH_UP_TIMEOUT)),
-            Err(e) => debug!("no exchange with an owner that has another placement: {e}"),
+            Err(e) => debug!(
+                "could not exchange membership records with a replica that has a different placement: {e}"
+            ),
         }
     }
+}
+
+/// Returns one target for each key and each replica that has not acknowledged the writes of that key.
+fn targets_of(executions: &[Execution], routing: &Routing) -> Vec<Target> {
+    let mut targets = Vec::new();
+    for (index, Execution { writes, .. }) in executions.iter().enumerate() {
+        let version = writes.version();
+        for replica in writes.targets(routing) {
+            targets.push(Target {
+                index,
+                replica,
+                version,
+            });
+        }
+    }
+    targets
+}
+
+/// Returns the first of `results` that does not count as an acknowledgement, or None if they all count.
+fn first_failure(
+    results: impl Iterator<Item = ReplicaResult>,
+    routing: &Routing,
+) -> Option<ReplicaResult> {
+    let mut failure = None;
+    // The loop must not stop early, because the caller reads the next target's results from the same iterator.
+    for result in results {
+        let is_ack = match result {
+            ReplicaResult::Stored(placement_id) => routing.counts_copy_at(placement_id),
+            _ => false,
+        };
+        if !is_ack && failure.is_none() {
+            failure = Some(result);
+        }
+    }
+    failure
 }

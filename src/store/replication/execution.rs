@@ -1,4 +1,5 @@
-//! `Execution`: writes of one key in progress at this node, with what they hold.
+//! `Execution`: the writes of one key that this node is coordinating, together with their lock, their deadline
+//! and the requests that wait for them.
 
 use super::key_writes::KeyWrites;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -8,27 +9,41 @@ use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::sys::Instant;
 
-/// Writes of one key in progress.
+/// The writes of one key that this node is coordinating. Dropping an execution unlocks the key.
 pub(crate) struct Execution {
     pub writes: KeyWrites,
-    /// When they are given up. None for a replay and for an unmet condition.
+    /// The time at which the coordinator tries to roll the writes back. None for a replay and for the
+    /// result of an unmet condition, because neither can be rolled back.
     pub deadline: Option<Instant>,
-    /// The indexes of the requests.
+    /// For each write, the index of its request in the primary's batch. Empty if no caller is waiting.
     pub indexes: Vec<usize>,
-    /// None for a replay.
+    /// The lock on the key. None for the replay of another coordinator's write.
     pub lock: Option<KeyGuard>,
-    /// The version that is on its way to disk here, with its place in the order.
-    pub appended: (i64, Receipt),
-    /// Of a replay: who coordinated the write, and its number there.
+    /// The entry that was last queued for this node's disk.
+    pub appended: Appended,
+    /// For the replay of another coordinator's write, that coordinator and the sequence number that it gave
+    /// the write.
     pub replay_of: Option<(NodeId, i64)>,
 }
 
+/// Identifies an entry that has been queued for this node's disk.
+#[derive(Default)]
+pub(crate) struct Appended {
+    /// The version of the entry, or 0 if no entry has been queued.
+    pub version: i64,
+    /// The position in the disk's queue that the coordinator must wait for.
+    pub receipt: Receipt,
+}
+
 impl Execution {
-    /// Brings what a process that is gone has left unfinished to all owners.
+    /// Creates the execution that replays the pending write number `sequence` of a `coordinator` that is gone.
     pub fn replay(writes: KeyWrites, coordinator: NodeId, sequence: i64) -> Execution {
         Execution {
-            // What is replayed is here already.
-            appended: (writes.version(), Receipt::default()),
+            // This node queued the entry for its disk when it received the write as a replica.
+            appended: Appended {
+                version: writes.version(),
+                receipt: Receipt::default(),
+            },
             writes,
             deadline: None,
             indexes: Vec::new(),
@@ -37,10 +52,11 @@ impl Execution {
         }
     }
 
-    /// Tells the owners of a locked key the outcome of the request with that index.
-    pub fn of_unmet(writes: KeyWrites, index: usize, lock: KeyGuard) -> Execution {
+    /// Creates the execution that tells the replicas of a locked key that a condition was not met. `index` is
+    /// the position of the conditional request in the primary's batch.
+    pub fn for_unmet_condition(writes: KeyWrites, index: usize, lock: KeyGuard) -> Execution {
         Execution {
-            appended: Default::default(),
+            appended: Appended::default(),
             writes,
             deadline: None,
             indexes: vec![index],
@@ -49,35 +65,44 @@ impl Execution {
         }
     }
 
-    /// Publishes the version that is being written: a copy of another process with a smaller one is
-    /// told so, because this one may be undone by what the key had before.
+    /// Records the version that is being written in the key's lock, where this node's receiver can see it.
+    ///
+    /// The receiver then rejects older writes from other coordinators. If it accepted such a write, a
+    /// rollback of this execution could overwrite that write with the previous value.
     pub fn publish_version(&self) {
-        if let (Some(lock), Some(last)) = (&self.lock, self.writes.last())
+        if let Some(lock) = &self.lock
+            && let Some(last) = self.writes.last()
             && !self.writes.is_replay()
         {
             lock.set_version(last.version);
         }
     }
 
-    /// A replay does not spread the outcome of a write that was skipped.
-    pub fn check_id(&mut self, dedup: &Deduplicator) {
+    /// Removes the id from a replayed write if a newer primary has skipped that write.
+    ///
+    /// A skipped write never takes effect, so its retry must be executed. If the replay carried the id, the
+    /// replicas would cache a success and would answer the retry from the cache.
+    pub fn drop_id_if_skipped(&mut self, dedup: &Deduplicator) {
         if self.replay_of.is_some() {
             self.writes
                 .drop_id_if(|id, outcome| dedup.was_skipped(id, outcome));
         }
     }
 
-    /// The change of what stays, unless it is on its way to disk already.
-    pub fn change(&self) -> Option<Change> {
-        let writes = &self.writes;
-        let last = writes.writes().last()?;
-        let is_new = self.appended.0 != writes.version();
-        let write = last.id.map(|id| (id, last.outcome));
-        is_new.then(|| Change::write(writes.key(), &last.entry, write))
+    /// Returns the change that stores the last write on disk, or None if that change is already queued.
+    pub fn unsaved_change(&self) -> Option<Change> {
+        let last = self.writes.writes().last()?;
+        // A renumbering or a rollback changes the version, and the new entry must then be saved as well.
+        if self.appended.version == last.entry.version {
+            return None;
+        }
+        let result = last.id.map(|id| (id, last.outcome));
+        Some(Change::write(self.writes.key(), &last.entry, result))
     }
 
-    /// The caller has been told to ask again.
-    pub fn forget_caller(&mut self) {
+    /// Detaches the writes from their requests. The callers are told to retry, and a retry finds the result
+    /// by the write's id.
+    pub fn detach_requests(&mut self) {
         self.indexes.clear();
     }
 }

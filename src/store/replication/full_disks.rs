@@ -1,7 +1,9 @@
-//! `FullDisks`: the other nodes whose disks are full, so that a primary refuses values before it sends them.
+//! `FullDisks`: the other nodes whose disks are full. A primary uses this list to refuse a value before it
+//! sends the value to any replica.
 //!
-//! An owner's own rejection does not protect its disk. It must still keep the undo of the write, which
-//! has the old value. During a rebalance there is no undo, so it must keep the new value.
+//! A replica cannot protect its disk just by rejecting writes. After a rejection it must still store the
+//! rollback, which contains the previous value. During a rebalance a rollback is not possible, so the replica
+//! must store the new value after all.
 
 use std::collections::BTreeMap;
 
@@ -13,43 +15,49 @@ use crate::store::cluster::peers::Peers;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Routing;
 
-/// Members with full disks, and what each has said. Requests read them without a lock.
+/// The members whose disks are full, each with the reason that it reported. Requests read the map without
+/// taking a lock.
 #[derive(Default)]
 pub(crate) struct FullDisks(ArcSwap<BTreeMap<NodeId, String>>);
 
 impl FullDisks {
     /// Records that a replica has rejected a write because its disk is full.
-    pub fn add(&self, owner: &NodeId, error: &StoreError) {
-        if !self.0.load().contains_key(owner) {
-            self.set(owner, Some(error.reason()));
+    pub fn add(&self, replica: &NodeId, error: &StoreError) {
+        if !self.0.load().contains_key(replica) {
+            self.set(replica, Some(error.reason()));
         }
     }
 
-    /// Do all other owners of the key have room for a value, as far as is known?
+    /// Checks that no other replica of `key` is known to have a full disk.
     pub fn check(&self, key: Key<'_>, routing: &Routing) -> Result<(), StoreError> {
         let full = self.0.load();
-        let owner = full.iter().find(|(node, _)| routing.is_owner(node, key));
-        owner.map_or(Ok(()), |(node, why)| {
-            Err(RefusalKind::OutOfSpace.because(format!("{}: {why}", node.location)))
-        })
+        for (node, reason) in full.iter() {
+            if routing.is_owner(node, key) {
+                return Err(RefusalKind::OutOfSpace.because(format!("{}: {reason}", node.location)));
+            }
+        }
+        Ok(())
     }
 
-    /// Asks each whether its disk is still full, and forgets it otherwise. Blocks for these calls.
+    /// Asks each listed node whether its disk is still full, and removes the nodes that have room again or do
+    /// not reply. Blocks during these calls.
     pub fn refresh(&self, peers: &Peers) {
-        for owner in self.0.load_full().keys() {
-            let stats = peers.ask(&owner.location, |client| client.stats(false));
-            self.set(
-                owner,
-                stats.ok().and_then(|stats| stats.full_disk).as_deref(),
-            );
+        for node in self.0.load_full().keys() {
+            let stats = peers.ask(&node.location, |client| client.stats(false));
+            let reason = stats.ok().and_then(|stats| stats.full_disk);
+            self.set(node, reason.as_deref());
         }
     }
 
-    fn set(&self, owner: &NodeId, why: Option<&str>) {
+    /// Stores the reason why the disk of `node` is full, or removes the node if `reason` is None.
+    fn set(&self, node: &NodeId, reason: Option<&str>) {
         self.0.rcu(|full| {
             let mut full = BTreeMap::clone(full);
-            full.retain(|node, _| node.location != owner.location);
-            full.extend(why.map(|why| (owner.clone(), why.to_owned())));
+            // Comparing locations also removes the entries of earlier processes at the same address.
+            full.retain(|listed, _| listed.location != node.location);
+            if let Some(reason) = reason {
+                full.insert(node.clone(), reason.to_owned());
+            }
             full
         });
     }

@@ -1,14 +1,39 @@
-//! `KeyWrites`: the writes of one key that are on their way to its owners. It decides, and makes no call.
+//! `KeyWrites`: the state machine for the writes of one key while they are being replicated.
 //!
-//! They are in one of three stages:
+//! This module only makes decisions. The coordinator makes the calls and reports the replies here.
 //!
-//! * **Writing.** This process is the primary. The writes take effect when all owners have them.
-//! * **Undoing.** They were given up. The value from before goes to the owners with a larger version. So
-//!   a refused write never takes effect, not even if its copies survive the primary.
-//! * **Replaying.** The primary is gone. This process sends the copy that it got to the other owners.
+//! # States
 //!
-//! While keys move, another process may replay a write of the key or, if it is older, write it. An undo
-//! could replace that. So the write goes on instead, and its caller is told that it may take effect.
+//! * **Writing.** This process is the key's primary and is replicating new writes. They take effect when
+//!   all replicas have them.
+//! * **RollingBack.** The primary has given up on its writes and is replicating the previous value under a
+//!   larger version. The larger version ensures that a refused write never takes effect, even if the
+//!   primary dies and a replica replays the write.
+//! * **Replaying.** This process is replicating an existing entry under its existing version. Usually that
+//!   entry is a pending write whose primary is gone.
+//!
+//! # Transitions
+//!
+//! [`KeyWrites::new`] starts in Writing. [`KeyWrites::replay`] and [`KeyWrites::unmet`] start in Replaying.
+//! The only change of state is from Writing to RollingBack. Events that the table omits change nothing.
+//!
+//! | state | event | effect |
+//! |---|---|---|
+//! | Writing, plain | `on_newer` | The writes are renumbered with larger versions and sent again. |
+//! | Writing, conditional | `on_newer`, `on_own` | The state changes to RollingBack. |
+//! | Writing | `give_up`, if a rollback is safe | The state changes to RollingBack. |
+//! | Writing | `give_up`, otherwise | The writes continue, and the replicas must keep them. |
+//! | RollingBack | `on_newer` | The reply counts as an acknowledgement. |
+//! | Replaying | `on_newer`, `on_own` | The replay is marked as superseded. |
+//! | Replaying, superseded | `replay_again` | The mark is cleared, and the replay starts again. |
+//! | any | `add_ack` | The replica is removed from the targets. |
+//! | any | `finish` | The writes end, and the replicas may mark them as committed. |
+//! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
+//!
+//! A rollback is unsafe if another process may have written the key too, because the previous value would
+//! overwrite that write. This can happen during a rebalance, when another process may replay a write of the
+//! key or, if it runs an older release, make a new write. The writes then continue past their deadline, and
+//! their callers are told that the outcome is unknown.
 
 use std::sync::Arc;
 
@@ -19,42 +44,56 @@ use crate::store::request::{PendingWrite, WriteId, WriteOutcome};
 use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::versions::{Entry, undo_of};
 
-/// Why a conditional write is given up.
-const OVERTAKEN: &str = "the key was written by another node at the same time, while keys move: \
-                         read it and try again";
+/// The reason for refusing a conditional write that raced with a write by another node.
+const OVERTAKEN: &str = "the write was rolled back because another node wrote the same key at the same time \
+                         during a rebalance; read the key and try again";
 
-/// Writes of one key that go to its owners together.
+/// One or more writes of the same key, which are replicated together and are committed or rolled back
+/// together.
 #[derive(Debug)]
 pub struct KeyWrites {
     key: Vec<u8>,
+    /// The key's position on the ring.
     point: u32,
+    /// Makes a rebalance wait for these writes, and records which replicas have acknowledged them.
     ticket: WriteTicket,
-    /// What the key had before the first of them.
-    before: Option<Entry>,
-    /// In the order in which they take effect.
+    /// The writes, in the order in which they take effect.
     writes: Vec<PendingWrite>,
-    /// What the key had before was the condition of the only write.
-    is_conditional: bool,
-    stage: Stage,
-    /// Another process has written the key since they began, or before a replay did.
-    has_overtaken: bool,
-    /// Those that have kept a copy of a replay.
-    kept_by: Vec<NodeId>,
+    state: State,
 }
 
-/// What is being done.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Stage {
-    /// The writes are brought to the owners.
-    Writing,
-    /// They were given up, and what the key had before is restored.
-    Undoing(StoreError),
-    /// What another process wrote is brought to the owners.
-    Replaying,
+/// What the coordinator is replicating. The module comment lists the transitions.
+#[derive(Debug)]
+enum State {
+    /// This process is replicating new writes as the key's primary.
+    Writing {
+        /// The key's entry before the first write. A rollback restores its value.
+        before: Option<Entry>,
+        /// True if there is a single write, which is valid only as long as it directly follows `before`.
+        is_conditional: bool,
+        /// True if the writes got larger versions because another process had written the key. A rollback
+        /// would overwrite that other write.
+        was_renumbered: bool,
+    },
+    /// This process has given up on its writes and is replicating the previous value.
+    RollingBack {
+        /// The refusal that the callers get once the rollback is committed.
+        reason: StoreError,
+        /// True if the write that is being rolled back was conditional.
+        was_conditional: bool,
+    },
+    /// This process is replicating an existing entry under its existing version.
+    Replaying {
+        /// The replicas that have stored the entry, as opposed to reporting a newer version.
+        kept_by: Vec<NodeId>,
+        /// True if this node or another replica has a newer version of the key.
+        is_superseded: bool,
+    },
 }
 
 impl KeyWrites {
-    /// Writes of `key` in their order, which replace the entry `before`.
+    /// Starts new writes of `key`, which replace the entry `before`. The writes must be in the order of
+    /// their versions.
     pub fn new(
         key: Key<'_>,
         ticket: WriteTicket,
@@ -64,39 +103,50 @@ impl KeyWrites {
         let entries = before.iter().chain(writes.iter().map(|write| &write.entry));
         debug_assert!(
             entries.is_sorted_by(|one, next| one.version < next.version),
-            "each write is newer than what it replaces"
+            "each write must have a larger version than the entry that it replaces"
         );
         KeyWrites {
             key: key.bytes.to_vec(),
             point: key.point,
             ticket,
-            before,
             writes,
-            is_conditional: false,
-            stage: Stage::Writing,
-            has_overtaken: false,
-            kept_by: Vec::new(),
+            state: State::Writing {
+                before,
+                is_conditional: false,
+                was_renumbered: false,
+            },
         }
     }
 
-    /// The replay of a copy of `entry` that is not finished and whose coordinator is gone.
-    pub fn replay(copy: PendingEntry, entry: Entry, ticket: WriteTicket) -> KeyWrites {
+    /// Starts the replay of a pending write whose coordinator is gone. `entry` is the entry that the write
+    /// has left in this node's table.
+    pub fn replay(pending: PendingEntry, entry: Entry, ticket: WriteTicket) -> KeyWrites {
         let write = PendingWrite {
-            id: copy.id,
+            id: pending.id,
             sequence: ticket.sequence().begin(),
             entry,
-            replaces: copy.replaces,
-            outcome: copy.outcome,
+            // The replicas need `replaces` to find out which other writes this write has skipped.
+            replaces: pending.replaces,
+            outcome: pending.outcome,
+            // The dead primary may have acknowledged the write, so no replica may reject it for lack of room.
             must_keep: true,
         };
         KeyWrites {
-            stage: Stage::Replaying,
-            ..KeyWrites::new(copy.key(), ticket, None, vec![write])
+            key: pending.key,
+            point: pending.point,
+            ticket,
+            writes: vec![write],
+            state: State::Replaying {
+                kept_by: Vec::new(),
+                is_superseded: false,
+            },
         }
     }
 
-    /// Tells all owners that the condition of a write was not met by `entry`, so that no other
-    /// attempt of it runs. The key does not change: what they have is replayed.
+    /// Starts to tell all replicas that `entry` did not meet the condition of the write `id`, so that no
+    /// other attempt of that write is executed.
+    ///
+    /// The key does not change. The result travels with a replay of the key's current entry.
     pub fn unmet(
         key: Key<'_>,
         ticket: WriteTicket,
@@ -104,7 +154,7 @@ impl KeyWrites {
         id: WriteId,
         outcome: WriteOutcome,
     ) -> KeyWrites {
-        let copy = PendingEntry {
+        let pending = PendingEntry {
             key: key.bytes.to_vec(),
             point: key.point,
             version: entry.version,
@@ -112,24 +162,35 @@ impl KeyWrites {
             id: Some(id),
             outcome,
         };
-        KeyWrites::replay(copy, entry, ticket)
+        KeyWrites::replay(pending, entry, ticket)
     }
 
-    /// The only write depends on what the key had before: it must not overtake what others write.
-    pub fn conditional(self) -> KeyWrites {
-        debug_assert_eq!(self.writes.len(), 1, "a write with a condition is alone");
-        KeyWrites {
-            is_conditional: true,
-            ..self
+    /// Marks a single new write as conditional. If another node writes the key at the same time, a
+    /// conditional write is rolled back instead of being renumbered.
+    pub fn conditional(mut self) -> KeyWrites {
+        debug_assert_eq!(
+            self.writes.len(),
+            1,
+            "a conditional write must be replicated alone"
+        );
+        if let State::Writing { is_conditional, .. } = &mut self.state {
+            *is_conditional = true;
+        }
+        self
+    }
+
+    /// Returns true for a conditional write, and for the rollback of a conditional write.
+    pub fn is_conditional(&self) -> bool {
+        match self.state {
+            State::Writing { is_conditional, .. } => is_conditional,
+            State::RollingBack {
+                was_conditional, ..
+            } => was_conditional,
+            State::Replaying { .. } => false,
         }
     }
 
-    /// Does the only write depend on what the key had before?
-    pub fn is_conditional(&self) -> bool {
-        self.is_conditional
-    }
-
-    /// The key.
+    /// Returns the key that is being written.
     pub fn key(&self) -> Key<'_> {
         Key {
             point: self.point,
@@ -137,195 +198,276 @@ impl KeyWrites {
         }
     }
 
-    /// The writes in their order.
+    /// Returns the writes in the order in which they take effect.
     pub fn writes(&self) -> &[PendingWrite] {
         &self.writes
     }
 
-    /// The key with each of its entries, in their order.
+    /// Returns the entry of each write together with the key, in the order of the writes.
     pub fn entries(&self) -> impl Iterator<Item = (Key<'_>, &Entry)> {
         self.writes.iter().map(|write| (self.key(), &write.entry))
     }
 
-    /// The entry that stays: that of the last write.
+    /// Returns the entry of the last write, which is the key's entry after the commit.
     pub fn last(&self) -> Option<&Entry> {
         self.writes.last().map(|write| &write.entry)
     }
 
-    /// A replay goes on without the id of its write if that `was_skipped`.
+    /// Removes the id from each write for which `was_skipped` returns true. The write's entry is still
+    /// replicated, but the replicas do not cache a result for it.
     pub fn drop_id_if(&mut self, was_skipped: impl Fn(WriteId, WriteOutcome) -> bool) {
         for write in &mut self.writes {
-            write.id.take_if(|id| was_skipped(*id, write.outcome));
+            if write.id.is_some_and(|id| was_skipped(id, write.outcome)) {
+                write.id = None;
+            }
         }
     }
 
-    /// The ticket, by which the rebalance counts these writes.
+    /// Returns the ticket that makes a rebalance wait for these writes.
     pub fn ticket(&self) -> &WriteTicket {
         &self.ticket
     }
 
-    /// The owners that do not have all of it yet.
+    /// Returns the other live replicas that have not acknowledged the writes yet.
     pub fn targets(&self, routing: &Routing) -> Vec<NodeId> {
         routing.targets(&self.ticket, self.key())
     }
 
-    /// The version that stays: that of the last write.
+    /// Returns the version of the last write, which is the key's version after the commit.
     pub fn version(&self) -> i64 {
         self.last().map_or(0, |entry| entry.version)
     }
 
-    /// An owner has all of it, as it was when it had that version. If it has another one by now,
-    /// the owner must get that too.
-    pub fn add_ack(&mut self, owner: NodeId, version: i64) {
-        if version == self.version() {
-            if self.is_replay() {
-                self.kept_by.push(owner.clone());
+    /// Records that `replica` has stored all the writes. `version` is the value that
+    /// [`version`](KeyWrites::version) returned when the writes were sent.
+    pub fn add_ack(&mut self, replica: NodeId, version: i64) {
+        // Another reply in the same round may have caused a renumbering or a rollback. This replica has
+        // then stored an outdated entry, so it must remain a target.
+        if version != self.version() {
+            return;
+        }
+        if let State::Replaying { kept_by, .. } = &mut self.state {
+            kept_by.push(replica.clone());
+        }
+        self.ticket.add_ack(replica);
+    }
+
+    /// Handles the reply that `replica` has a newer `version` of the key, which another coordinator wrote.
+    /// `now` is the cluster time in milliseconds, which is used if the writes need new versions.
+    pub fn on_newer(&mut self, replica: &NodeId, version: i64, now: i64) {
+        let own_version = self.version();
+        match &mut self.state {
+            State::Writing {
+                is_conditional,
+                was_renumbered,
+                ..
+            } => {
+                // A conditional write was checked against an entry that the other write replaces. It must
+                // not overtake that write, or both writes could succeed on the same condition.
+                if *is_conditional {
+                    self.begin_rollback(RefusalKind::Aborted.because(OVERTAKEN));
+                    self.ticket.add_ack(replica.clone());
+                    return;
+                }
+                // Several replicas may report a newer version in one round, and an earlier report may
+                // already have caused a renumbering that is large enough.
+                if version < own_version {
+                    return;
+                }
+                // An acknowledged write must be newer than every entry that any replica has, whatever the
+                // clocks say. Otherwise the other entry would win, and the write would be lost.
+                *was_renumbered = true;
+                self.renumber_above(version, now);
             }
-            self.ticket.add_ack(owner);
+            // The newer entry already hides the cancelled write at that replica, which is all that the
+            // rollback has to achieve.
+            State::RollingBack { .. } => self.ticket.add_ack(replica.clone()),
+            // The newer entry may be the rollback of the write that is being replayed. Committing the
+            // replay could then expose a write whose client was told that it had failed.
+            State::Replaying { is_superseded, .. } => {
+                *is_superseded = true;
+                self.ticket.add_ack(replica.clone());
+            }
         }
     }
 
-    /// An owner has this version of the key, which is larger, of another coordinator. The writes
-    /// get larger ones, and all owners get them once more: what is acknowledged must be the newest
-    /// of all that any owner has, whatever the clocks say. An undo needs nothing more there, and a
-    /// replay is superseded, perhaps by the undo of its write: it must not be shown. A conditional
-    /// write is given up, because what it depends on is being replaced: the larger version stays.
-    pub fn on_newer(&mut self, owner: &NodeId, version: i64, now: i64) {
-        if self.is_replay() {
-            self.has_overtaken = true;
-            self.ticket.add_ack(owner.clone());
-            return;
+    /// Handles the `version` of the key that this node has in its own table. The coordinator calls this
+    /// before it commits, because another coordinator may have sent a write to this node in the meantime.
+    ///
+    /// A newer version supersedes a replay, and causes the rollback of a conditional write.
+    pub fn on_own(&mut self, version: i64) {
+        let is_overtaken = version > self.version();
+        match &mut self.state {
+            State::Writing { is_conditional, .. } => {
+                if *is_conditional && is_overtaken {
+                    self.begin_rollback(RefusalKind::Aborted.because(OVERTAKEN));
+                }
+            }
+            State::RollingBack { .. } => (),
+            State::Replaying { is_superseded, .. } => *is_superseded |= is_overtaken,
         }
-        if self.stage == Stage::Writing && self.is_conditional {
-            self.restore(RefusalKind::Aborted.because(OVERTAKEN));
+    }
+
+    /// Starts to roll the writes back, and returns true. Their callers will be refused with `reason`.
+    ///
+    /// Returns false for a rollback or a replay, because neither can be cancelled. Also returns false if a
+    /// rollback is unsafe. In that case the writes continue, and the replicas must keep them even if they
+    /// have no room.
+    pub fn give_up(&mut self, reason: StoreError, routing: &Routing) -> bool {
+        let State::Writing { was_renumbered, .. } = self.state else {
+            return false;
+        };
+        // If another process has coordinated a write of the key since these writes began, a rollback
+        // would overwrite that write with the previous value.
+        let is_only_writer = !was_renumbered && routing.has_one_placement_since(&self.ticket);
+        if !is_only_writer {
+            // Committing is the only way left to end the writes, so no replica may keep rejecting them.
+            for write in &mut self.writes {
+                write.must_keep = true;
+            }
+            return false;
         }
-        if self.stage != Stage::Writing {
-            self.ticket.add_ack(owner.clone());
-            return;
-        }
-        if version < self.version() {
-            // Of several owners that are newer, another one has had this effect already.
-            return;
-        }
+        self.begin_rollback(reason);
+        true
+    }
+
+    /// Gives the writes new versions that are larger than `version`, and sends them to all replicas again.
+    fn renumber_above(&mut self, version: i64, now: i64) {
+        // The other write may still be rolled back, so the new versions must exceed its rollback too.
         let mut newest = undo_of(version);
         for write in &mut self.writes {
             newest = self.ticket.sequence().next_version(now, newest);
             write.entry.version = newest;
             write.outcome.version = newest;
+            // The write follows the other coordinator's write instead of skipping it, so the replicas must
+            // not forget that write's result.
             write.replaces = None;
         }
-        self.has_overtaken = true;
+        // The replicas that have acknowledged so far hold the old versions, which the other write beats.
         self.ticket.forget_acks();
     }
 
-    /// This process has that version of the key itself, as an owner. Called before the writes are
-    /// finished: a conditional write is given up if another one has come meanwhile, and a replay is superseded.
-    pub fn on_own(&mut self, version: i64) {
-        let is_overtaken = version > self.version();
-        self.has_overtaken |= self.is_replay() && is_overtaken;
-        if self.is_conditional && self.stage == Stage::Writing && is_overtaken {
-            self.restore(RefusalKind::Aborted.because(OVERTAKEN));
-        }
-    }
-
-    /// Gives the writes up for this reason: from now on what the key had before is restored.
-    /// False for an undo or a replay, which are not given up, and for writes that may not be
-    /// undone: then the owners must keep them.
-    ///
-    /// A write may be undone only if no other process has coordinated a write of the key since
-    /// it began. What the key had before would come back over that one.
-    pub fn give_up(&mut self, reason: StoreError, routing: &Routing) -> bool {
-        if self.stage != Stage::Writing {
-            return false;
-        }
-        let is_alone = !self.has_overtaken && routing.has_one_placement_since(&self.ticket);
-        if !is_alone {
-            self.writes
-                .iter_mut()
-                .for_each(|write| write.must_keep = true);
-            return false;
-        }
-        self.restore(reason);
-        true
-    }
-
-    /// From now on what the key had before is restored.
-    fn restore(&mut self, reason: StoreError) {
-        debug_assert_eq!(
-            self.stage,
-            Stage::Writing,
-            "only own writes are undone, and once"
-        );
-        let newest = self.version();
-        let before = self.before.take().unwrap_or_default();
+    /// Changes the state from Writing to RollingBack, and turns each write into a write of the previous
+    /// value.
+    fn begin_rollback(&mut self, reason: StoreError) {
+        let State::Writing {
+            before,
+            is_conditional,
+            ..
+        } = &mut self.state
+        else {
+            unreachable!("only new writes can be rolled back, and only once");
+        };
+        let was_conditional = *is_conditional;
+        let before = before.take().unwrap_or_default();
+        // No version lies between a write and its rollback. The rollback therefore beats the cancelled
+        // writes at every replica, and it loses to any later write.
         let entry = Entry {
-            version: undo_of(newest),
+            version: undo_of(self.version()),
             value: before.value,
         };
+        // Each write keeps its id, so that the replicas replace its cached result with "rolled back".
         for write in &mut self.writes {
             write.entry = entry.clone();
+            // The restored value depends on the previous entry, so any version in between is skipped.
             write.replaces.get_or_insert(before.version);
             write.outcome.is_undone = true;
             write.outcome.version = entry.version;
             write.must_keep = true;
         }
+        // The replicas that have acknowledged so far hold the cancelled writes. Without the rollback they
+        // would treat those writes as committed.
         self.ticket.forget_acks();
-        self.stage = Stage::Undoing(reason);
+        self.state = State::RollingBack {
+            reason,
+            was_conditional,
+        };
     }
 
-    /// Why the writes were given up, if they were.
+    /// Returns the reason for the rollback, or None if the writes are not being rolled back.
     pub fn refusal(&self) -> Option<&StoreError> {
-        match &self.stage {
-            Stage::Undoing(reason) => Some(reason),
-            Stage::Writing | Stage::Replaying => None,
+        match &self.state {
+            State::RollingBack { reason, .. } => Some(reason),
+            State::Writing { .. } | State::Replaying { .. } => None,
         }
     }
 
-    /// Does this bring what another process wrote to the owners?
+    /// Returns true if this is a replay of an existing entry, and not a new write or a rollback.
     pub fn is_replay(&self) -> bool {
-        self.stage == Stage::Replaying
+        matches!(self.state, State::Replaying { .. })
     }
 
-    /// Is this a replay of a copy for which an owner has something newer?
+    /// Returns true if this is a replay and some replica has a newer version of the key.
     pub fn is_superseded(&self) -> bool {
-        self.is_replay() && self.has_overtaken
+        match &self.state {
+            State::Replaying { is_superseded, .. } => *is_superseded,
+            State::Writing { .. } | State::RollingBack { .. } => false,
+        }
     }
 
-    /// All owners have replied to a superseded replay. Do some keep the copy? It must stay
-    /// unfinished there, and is sent again until they have something newer too.
+    /// Returns true if a live replica has stored the replayed entry instead of reporting a newer version.
+    ///
+    /// The coordinator calls this when all replicas have replied to a superseded replay. The entry must stay
+    /// pending at such a replica, so the replay is repeated until that replica has a newer entry too.
     pub fn is_kept(&self, routing: &Routing) -> bool {
-        let mut kept_by = self.kept_by.iter();
-        kept_by.any(|node| routing.is_owner(node, self.key()))
+        let State::Replaying { kept_by, .. } = &self.state else {
+            return false;
+        };
+        kept_by
+            .iter()
+            .any(|node| routing.is_owner(node, self.key()))
     }
 
-    /// Sends a superseded replay to all owners again, with another ticket: what is newer may come
-    /// with a rebalance that waits for the end of this one. If this node has it, `finished`, that goes
-    /// to the owners instead: those that keep the copy may be no owners for its writer. Returns the
-    /// ticket that is to be ended.
-    pub fn replay_again(&mut self, ticket: WriteTicket, finished: Option<Entry>) -> WriteTicket {
+    /// Restarts a superseded replay with a new `ticket`, so that it is sent to all replicas again. Returns
+    /// the ticket that the caller must release.
+    ///
+    /// `committed` is the key's committed entry on this node, if there is one. If that entry is newer than
+    /// the replayed entry, it is replicated instead.
+    pub fn replay_again(&mut self, ticket: WriteTicket, committed: Option<Entry>) -> WriteTicket {
         if !Arc::ptr_eq(ticket.sequence(), self.ticket.sequence()) {
-            // This process was declared down, and goes on as another one.
+            // This node was declared down and has rejoined as a new process. The replay belongs to the old
+            // process, so it must not continue with a ticket of the new process.
             return ticket;
         }
-        let is_newer = |entry: &Entry| entry.version > self.version();
-        if let (Some(entry), [write]) = (finished.filter(is_newer), &mut self.writes[..]) {
-            write.outcome.is_undone |= entry.version == undo_of(write.entry.version);
+        // The writer of the newer entry may not count the nodes that hold the replayed entry as replicas.
+        // Those nodes might then never get the newer entry unless this node sends it.
+        if let Some(entry) = committed
+            && entry.version > self.version()
+            && let [write] = &mut self.writes[..]
+        {
+            if entry.version == undo_of(write.entry.version) {
+                write.outcome.is_undone = true;
+            }
+            // The id remains valid only for a rollback. Otherwise the entry comes from a different write,
+            // whose id this node does not know.
+            if !write.outcome.is_undone {
+                write.id = None;
+            }
             write.outcome.version = entry.version;
-            // Of another write only the entry is known.
-            write.id = write.id.filter(|_| write.outcome.is_undone);
-            (write.entry, write.replaces) = (entry, None);
+            write.entry = entry;
+            write.replaces = None;
         }
-        self.kept_by.clear();
-        self.has_overtaken = false;
+        if let State::Replaying {
+            kept_by,
+            is_superseded,
+        } = &mut self.state
+        {
+            kept_by.clear();
+            *is_superseded = false;
+        }
+        // The newer entry may arrive only with a rebalance, and that rebalance may be waiting for the old
+        // ticket. If the replay kept the old ticket, the two would wait for each other forever.
         std::mem::replace(&mut self.ticket, ticket)
     }
 
-    /// Gives the writes up to those that have copies.
+    /// Stops coordinating the writes without committing them, and returns the ticket. The replicas that hold
+    /// the pending writes will replay them.
     pub fn into_ticket(self) -> WriteTicket {
         self.ticket
     }
 
-    /// All owners have it for good: others may show it. Returns the ticket.
+    /// Ends the writes, which allows the replicas to mark them as committed and to serve them to readers.
+    /// Returns the ticket, which the caller must release.
     pub fn finish(self) -> WriteTicket {
         for write in &self.writes {
             self.ticket.sequence().finish(write.sequence);

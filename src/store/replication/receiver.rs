@@ -1,4 +1,7 @@
-//! `ReplicaReceiver`: keeps the copies that other nodes send to this one as an owner, or rejects them.
+//! `ReplicaReceiver`: the replica's side of replication. It stores or rejects the writes that coordinators send.
+//!
+//! A stored write is pending, so nobody can read it. Each `replicate` call also reports which earlier writes
+//! the coordinator has committed, and the receiver then marks those writes as committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +20,17 @@ use crate::store::table::Applied;
 use crate::store::wire::{from_copy, to_read_result};
 use crate::sys::{ArcMutexGuard, Instant, Mutex, RawMutex};
 
-/// The copies of one coordinator.
-type Unfinished = ArcMutexGuard<RawMutex, PendingFromPrimary>;
+/// The locked list of the pending writes that one coordinator has sent to this node.
+type PendingGuard = ArcMutexGuard<RawMutex, PendingFromPrimary>;
 
-/// An owner's side of a write. Shared by threads.
+/// The receiving side of replication. It is shared between threads.
 pub(crate) struct ReplicaReceiver {
     view: Arc<View>,
     storage: Arc<Storage>,
     losses: Arc<PartitionLosses>,
     dedup: Arc<Deduplicator>,
-    /// When the last copy came from a primary with another placement. Held briefly.
+    /// The last time that a write arrived from a coordinator with a different placement. The lock is held
+    /// only to read or set the time.
     stale_write_at: Mutex<Option<Instant>>,
 }
 
@@ -46,41 +50,54 @@ impl ReplicaReceiver {
         })
     }
 
-    /// Has no primary with another placement sent a copy in that time? Its placement may make this node an
-    /// owner of keys that look superfluous.
+    /// Returns true if no coordinator with a different placement has sent a write within the last `time`.
+    ///
+    /// A sweep must wait for this. In the other placement, this node may be a replica of keys that the sweep
+    /// would drop.
     pub fn is_quiet_for(&self, time: Duration) -> bool {
         let last = *self.stale_write_at.lock();
         last.is_none_or(|at| at.elapsed() > time)
     }
 
-    /// Keeps copies from a primary with that current placement, except those that there is no
-    /// room for, that are malformed, or that are older than what is here. None is kept of a
-    /// process that does not take part as this node knows: others may have gone on without it.
+    /// Handles a `replicate` call from `primary`, whose current placement is `placement_id`.
     ///
-    /// All writes of the primary before `finished` are finished.
+    /// Stores each write as pending, unless the write is malformed, is older than this node's entry, or does
+    /// not fit. Also marks the sender's writes with sequence numbers below `committed_before` as committed.
+    ///
+    /// The whole call is rejected if this node considers the sender gone, because the cluster may have
+    /// continued without the sender.
     pub fn apply_replicated(
         &self,
         primary: &NodeId,
-        copies: Vec<wire::Copy>,
+        writes: Vec<wire::Copy>,
         placement_id: u64,
-        finished: i64,
+        committed_before: i64,
     ) -> ReplicateResult {
         let is_fenced = || self.view.routing().is_gone(primary);
-        // Before its copies are locked, so that none are kept for processes that never were.
-        let unfinished = (!is_fenced()).then(|| self.storage.unfinished.of(primary));
+        // Locking a sender's list creates the list. This first check prevents lists from being created for
+        // processes that were never members.
+        if is_fenced() {
+            return fenced_reply(self.view.routing().current().id());
+        }
+        let mut pending = self.storage.unfinished.of(primary);
         let current = self.view.routing().current().id();
-        // And afterwards: who then lists the copies of a process that is gone finds all.
-        let Some(mut unfinished) = unfinished.filter(|_| !is_fenced()) else {
-            return ReplicateResult::new(current as i64, Vec::new(), true);
-        };
+        // The sender may have been declared down since the first check, and the replays may already have
+        // read its list. A write that was added after that would never be replayed.
+        if is_fenced() {
+            return fenced_reply(current);
+        }
         if current != placement_id {
-            // Before the copies are applied: a sweep then sees this, or has ended before.
+            // The time is set before the writes are stored. A sweep then either sees the time and keeps the
+            // keys, or has ended before the writes are in the table.
             *self.stale_write_at.lock() = Some(Instant::now());
         }
-        let (mut changes, mut skipped, mut rejections) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, copy) in copies.into_iter().enumerate() {
+
+        let mut changes = Vec::new();
+        let mut skipped = Vec::new();
+        let mut rejections = Vec::new();
+        for (index, write) in writes.into_iter().enumerate() {
             if let Err(rejection) =
-                self.keep_copy(copy, &mut unfinished, &mut changes, &mut skipped)
+                self.store_write(write, &mut pending, &mut changes, &mut skipped)
             {
                 rejections.push(Rejection {
                     index: Some(index as i32),
@@ -88,103 +105,145 @@ impl ReplicaReceiver {
                 });
             }
         }
-        for copy in unfinished.finish_before(finished) {
-            self.storage.table.finish(copy.key(), copy.version);
+        for committed in pending.finish_before(committed_before) {
+            self.storage
+                .table
+                .finish(committed.key(), committed.version);
         }
-        drop(unfinished);
+        // `forget` locks the list of every coordinator in turn, so this list must be unlocked first.
+        drop(pending);
         self.dedup.forget(&skipped);
+
+        // The reply lets the coordinator commit, so the writes must be on disk before it is sent. If the
+        // disk has failed, the reply says "fenced", which does not count as an acknowledgement.
         let is_durable = self
             .storage
             .disk()
             .wait(self.storage.disk().append(changes));
+        // The placement is read again, so that the coordinator learns of a placement that was installed
+        // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
         ReplicateResult::new(current as i64, rejections, !is_durable)
     }
 
-    /// Keeps one copy, which is not shown until it is finished. Adds what comes to disk, and what it skips.
-    fn keep_copy(
+    /// Stores one write as pending. Adds the write's disk change to `changes`, and adds the versions that the
+    /// write skips to `skipped`.
+    fn store_write(
         &self,
-        copy: wire::Copy,
-        unfinished: &mut Unfinished,
+        encoded: wire::Copy,
+        pending: &mut PendingGuard,
         changes: &mut Vec<Change>,
         skipped: &mut Vec<Skipped>,
     ) -> Result<(), Box<Rejection>> {
         let (key, write) =
-            from_copy(copy).map_err(|why| rejected(RefusalKind::Invalid.because(why)))?;
+            from_copy(encoded).map_err(|reason| rejected(RefusalKind::Invalid.because(reason)))?;
         let (key, version) = (Key::new(&key), write.entry.version);
-        if let Some(id) = write.id.filter(|_| write.outcome.is_undone) {
-            // Also if a later write has taken the key.
+        // The result of a rollback is cached even if a newer write makes this node reject the entry below.
+        // Otherwise the cache would still report a success for the write that was rolled back.
+        if write.outcome.is_undone
+            && let Some(id) = write.id
+        {
             self.dedup
                 .recent
                 .record(id, key.point, write.outcome, self.view.clock_ms());
         }
-        // Before the copy is kept, and afterwards: a write that begins meanwhile has looked for it.
-        self.check_pending(key, version)?;
+        self.check_own_write(key, version)?;
         if !write.must_keep {
             self.storage
                 .check_copy(key, &write.entry)
                 .map_err(rejected)?;
         } else if !write.outcome.is_undone {
-            // The last writes of a side are replayed when a split ends.
+            // When a network partition heals, the last writes of each side are replayed. Such a write may
+            // conflict with a value from the other side, and the lost value must be counted.
             self.losses.compare(&self.storage.table, key, &write.entry);
         }
-        let stored = write.id.map(|id| (id, write.outcome));
-        let is_durable = self.storage.disk().is_durable();
-        let mut change = is_durable.then(|| Change::write(key, &write.entry, stored));
-        let (applied, held) = self.storage.table.swap_in_copy(key, write.entry);
-        skipped.extend(self.dedup.skipped(key, write.replaces, held, version));
-        let is_new = match applied {
-            Applied::Older(newer) => return Err(self.older(key, newer, write.must_keep)),
+
+        // The change is built first, because the table takes ownership of the entry.
+        let mut change = None;
+        if self.storage.disk().is_durable() {
+            let result = write.id.map(|id| (id, write.outcome));
+            change = Some(Change::write(key, &write.entry, result));
+        }
+        let (applied, previous_version) = self.storage.table.swap_in_copy(key, write.entry);
+        skipped.extend(
+            self.dedup
+                .skipped(key, write.replaces, previous_version, version),
+        );
+        let is_pending = match applied {
+            Applied::Older(newer) => {
+                return Err(self.reject_as_outdated(key, newer, write.must_keep));
+            }
             Applied::Kept => true,
-            Applied::Known(is_finished) => {
-                // Its row has the id of the write that it comes from.
-                change.take_if(|_| write.outcome.is_unmet);
-                !is_finished
+            Applied::Known(is_committed) => {
+                // An unmet condition repeats the key's current entry. The row on disk holds the id of the
+                // write that created this entry, and saving the row again would lose that id.
+                if write.outcome.is_unmet {
+                    change = None;
+                }
+                !is_committed
             }
         };
         changes.extend(change);
+
+        // If the primary dies, this node may be the next primary and must recognize a retry of the write.
         if let Some(id) = write.id {
             self.dedup
                 .recent
                 .record(id, key.point, write.outcome, self.view.clock_ms());
         }
-        let copy = PendingEntry {
-            key: key.bytes.to_vec(),
-            point: key.point,
-            version,
-            replaces: write.replaces,
-            id: write.id,
-            outcome: write.outcome,
-        };
-        if is_new && !unfinished.add(write.sequence, copy) {
-            self.storage.table.finish(key, version);
+        if is_pending {
+            let entry = PendingEntry {
+                key: key.bytes.to_vec(),
+                point: key.point,
+                version,
+                replaces: write.replaces,
+                id: write.id,
+                outcome: write.outcome,
+            };
+            // A delayed message can arrive after the coordinator has reported the write as committed. No
+            // later message would commit the entry, so it is committed here.
+            let was_added = pending.add(write.sequence, entry);
+            if !was_added {
+                self.storage.table.finish(key, version);
+            }
         }
-        self.check_pending(key, version)
+        // A write of this node may have begun since the first check, and may have read the table before the
+        // entry was stored. Checking again ensures that at least one of the two writes notices the other.
+        self.check_own_write(key, version)
     }
 
-    /// Rejects a copy that is older than what this node writes itself.
-    fn check_pending(&self, key: Key<'_>, version: i64) -> Result<(), Box<Rejection>> {
-        let pending = self.storage.locks.pending_version(key);
-        if pending < version {
+    /// Rejects `version` unless it is newer than any version of the key that this node is writing as the
+    /// primary. Such a write is not in the table until it commits, so the table cannot detect the conflict.
+    fn check_own_write(&self, key: Key<'_>, version: i64) -> Result<(), Box<Rejection>> {
+        let own_version = self.storage.locks.pending_version(key);
+        if own_version < version {
             return Ok(());
         }
-        let why = "this node is writing a newer version".to_owned();
-        Err(Box::new(Rejection::new(0, why, pending, None)))
+        let reason = "this replica is itself writing a newer version of the key".to_owned();
+        Err(Box::new(Rejection::new(0, reason, own_version, None)))
     }
 
-    /// Rejects a copy that is older than the `newer` one here. A replay has to know what takes its
-    /// place.
-    fn older(&self, key: Key<'_>, newer: i64, is_replay: bool) -> Box<Rejection> {
-        let held = self
-            .storage
-            .table
-            .look_up(key)
-            .filter(|held| held.is_finished);
-        let finished = held.filter(|_| is_replay);
-        let finished = finished.map(|held| to_read_result(Some(held.entry)));
-        let why = "there is a newer version".to_owned();
-        Box::new(Rejection::new(0, why, newer, finished))
+    /// Returns the rejection of a write that is older than the version `newer` in this node's table.
+    ///
+    /// If the write is marked `must_keep`, as every replay is, the rejection includes this node's committed
+    /// entry. The sender of a superseded replay needs that entry to replace its own pending write.
+    fn reject_as_outdated(&self, key: Key<'_>, newer: i64, must_keep: bool) -> Box<Rejection> {
+        let mut committed = None;
+        if let Some(held) = self.storage.table.look_up(key)
+            && held.is_finished
+            && must_keep
+        {
+            committed = Some(to_read_result(Some(held.entry)));
+        }
+        let reason = "this replica already has a newer version of the key".to_owned();
+        Box::new(Rejection::new(0, reason, newer, committed))
     }
+}
+
+/// Returns the reply to a coordinator that this node considers gone. `placement_id` is this node's placement.
+fn fenced_reply(placement_id: u64) -> ReplicateResult {
+    let is_fenced = true;
+    ReplicateResult::new(placement_id as i64, Vec::new(), is_fenced)
 }
 
 /// Returns the rejection of a write that this replica refuses to keep. The caller fills in the index.

@@ -1,11 +1,12 @@
-//! Replays: what becomes of a write whose primary has died.
+//! Replays: how the replicas complete a write whose primary has died.
 //!
-//! The primary may have reached some owners and not others. Each owner that has an unfinished copy sends
-//! it to all owners itself. Afterwards it can be read. This is how Hermes does it (Katsarakis et al.,
-//! "Hermes: a Fast, Fault-Tolerant and Linearizable Replication Protocol", ASPLOS 2020, section 3).
+//! The dead primary may have reached only some replicas, and a replica cannot know whether the write was
+//! acknowledged. Each replica that holds the pending write therefore sends it to all other replicas and then
+//! commits it. The Hermes protocol uses the same technique (Katsarakis et al., "Hermes: a Fast,
+//! Fault-Tolerant and Linearizable Replication Protocol", ASPLOS 2020, section 3).
 //!
-//! A replay is *superseded* if an owner has a newer entry, for example the undo of that write. Then the
-//! copy must never be read.
+//! A replay is *superseded* if some replica has a newer entry, such as the rollback of the replayed write.
+//! The replayed write must then never become readable.
 
 use std::collections::BTreeSet;
 
@@ -18,45 +19,56 @@ use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::Orphan;
 
-/// The most copies that are replayed at the same time.
+/// No further replays are started while the thread for stalled writes has this many keys in progress.
 const MAX_REPLAYS: usize = 10_000;
 
-/// Adds the unfinished copies whose coordinator is gone.
-pub(super) fn start_replays(view: &View, storage: &Storage, open: &mut Vec<Execution>) {
+/// Adds a replay to `executions` for each pending write on this node whose coordinator is gone.
+pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec<Execution>) {
     let routing = view.routing();
     let may_replay = routing.may_replay();
-    let gone: Vec<NodeId> = storage.unfinished.coordinators();
-    let gone = gone.into_iter().filter(|node| routing.is_gone(node));
-    for coordinator in gone.filter(|_| may_replay) {
-        let in_progress = open.iter().filter_map(|open| open.replay_of.as_ref());
-        let in_progress: BTreeSet<i64> = in_progress
-            .filter(|(node, _)| *node == coordinator)
-            .map(|(_, sequence)| *sequence)
-            .collect();
-        let copies = storage.unfinished.of(&coordinator).all();
-        for (sequence, copy) in copies {
-            if in_progress.contains(&sequence) || open.len() >= MAX_REPLAYS {
+    for coordinator in storage.unfinished.coordinators() {
+        if !may_replay || !routing.is_gone(&coordinator) {
+            continue;
+        }
+        // A write stays on the pending list until its replay ends, so it would otherwise be started twice.
+        let in_progress = replays_in_progress(executions, &coordinator);
+        let pending_writes = storage.unfinished.of(&coordinator).all();
+        for (sequence, pending) in pending_writes {
+            if in_progress.contains(&sequence) || executions.len() >= MAX_REPLAYS {
                 continue;
             }
-            match copy.orphaned(storage.table.look_up(copy.key())) {
+            match pending.orphaned(storage.table.look_up(pending.key())) {
                 Orphan::Replay(entry) => {
                     let ticket = view.take_tickets(Routing::begin_replay);
-                    let writes = KeyWrites::replay(copy, entry, ticket);
-                    open.push(Execution::replay(writes, coordinator.clone(), sequence));
+                    let writes = KeyWrites::replay(pending, entry, ticket);
+                    executions.push(Execution::replay(writes, coordinator.clone(), sequence));
                 }
+                // A later write of the key is pending too, and both writes may still be rolled back together.
                 Orphan::Wait => (),
+                // The table holds no pending entry of the key, so there is nothing left to replay.
                 Orphan::Forget => {
-                    let mut copies = storage.unfinished.of(&coordinator);
-                    copies.remove(sequence, copy.version);
+                    let mut list = storage.unfinished.of(&coordinator);
+                    list.remove(sequence, pending.version);
                 }
             }
         }
+        // This removes the coordinator's list only if the list is empty.
         storage.unfinished.forget(&coordinator);
     }
 }
 
-/// All owners have replied to a superseded replay. Returns it if it must be sent again, because some of
-/// them keep its copy and lack the newer entry.
+/// Returns the sequence numbers of the writes of `coordinator` that are already being replayed.
+fn replays_in_progress(executions: &[Execution], coordinator: &NodeId) -> BTreeSet<i64> {
+    executions
+        .iter()
+        .filter_map(|execution| execution.replay_of.as_ref())
+        .filter(|(node, _)| node == coordinator)
+        .map(|(_, sequence)| *sequence)
+        .collect()
+}
+
+/// Handles a superseded replay to which all replicas have replied. Returns the replay if it must be sent
+/// again, and None if it has ended.
 pub(super) fn on_superseded(
     view: &View,
     storage: &Storage,
@@ -64,15 +76,20 @@ pub(super) fn on_superseded(
     mut replay: Execution,
     routing: &Routing,
 ) -> Option<Execution> {
+    // Some replicas have stored the replayed write and lack the newer entry. If the replay ended here, they
+    // would mark the superseded write as committed and serve it to readers.
     if replay.writes.is_kept(routing) {
         let held = storage.table.look_up(replay.writes.key());
-        let finished = held.filter(|held| held.is_finished).map(|held| held.entry);
+        let committed = held.filter(|held| held.is_finished).map(|held| held.entry);
         let ticket = view.take_tickets(Routing::begin_replay);
-        view.return_ticket(replay.writes.replay_again(ticket, finished));
+        let spare_ticket = replay.writes.replay_again(ticket, committed);
+        view.return_ticket(spare_ticket);
         return Some(replay);
     }
-    // An owner gets what is newer too, and may replay the copy until then.
+    // If this node is a replica of the key, it will receive the newer entry. Until then the write stays
+    // pending here and may be replayed again. Any other node would wait forever, so it ends the write here.
     if !routing.is_owner(routing.me(), replay.writes.key()) {
+        // This node will not learn whether the write was skipped, so it must not keep the cached result.
         dedup.leave_to_owners(replay.writes.key());
         end_replay(storage, &replay);
     }
@@ -80,12 +97,14 @@ pub(super) fn on_superseded(
     None
 }
 
-/// The copy that was replayed is finished here.
+/// Marks a replayed write as committed in this node's table, and removes it from the pending writes of its
+/// original coordinator.
 pub(super) fn end_replay(storage: &Storage, execution: &Execution) {
     if let Some((coordinator, sequence)) = &execution.replay_of {
+        // Both calls name the version, so that they do not affect a newer entry that has arrived meanwhile.
         let version = execution.writes.version();
         storage.table.finish(execution.writes.key(), version);
-        let mut copies = storage.unfinished.of(coordinator);
-        copies.remove(*sequence, version);
+        let mut list = storage.unfinished.of(coordinator);
+        list.remove(*sequence, version);
     }
 }

@@ -1,4 +1,4 @@
-//! Sending copies of writes to the owners of their keys, in few messages.
+//! The sending end of the `replicate` call. It groups writes into few messages and decodes the replies.
 
 use std::sync::Arc;
 
@@ -17,124 +17,160 @@ use crate::store::types::SplitStoreClient;
 use crate::store::versions::Entry;
 use crate::store::wire::{from_read_result, to_copy};
 
-/// The most bytes of keys and values in one call, unless one pair is larger: enough that the
-/// call itself costs little beside them, and little enough that it is quick.
+/// The maximum size of the writes in one message, in bytes, unless a single write is larger. At this size the
+/// fixed cost of a call is small compared with the data, and the call still completes quickly.
 const MAX_BATCH: usize = 256 * 1024;
 
-/// Bytes that a pair takes in a message beyond its key and value.
+/// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 32;
 
-/// An owner, and the write of a key of which it gets a copy.
+/// One write for one replica. The fields are the replica, the group that the write belongs to, and the write.
 pub(super) type Outgoing<'a> = (&'a NodeId, &'a KeyWrites, &'a PendingWrite);
 
-/// What an owner made of a copy.
+/// A replica's response to one write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReplicaResult {
-    /// It has the copy. Its current placement.
-    Kept(u64),
-    /// It has this version, which is larger, in an entry that is told if a replay must know it.
+    /// The replica has stored the write. The field is the id of the replica's current placement.
+    Stored(u64),
+    /// The replica has a newer version of the key, which is the first field. The second field is the
+    /// replica's committed entry, which it includes when it rejects a replay.
     Newer(i64, Option<Entry>),
-    /// It keeps no copies of this process, because it does not know it, or takes it for gone.
+    /// The replica accepts no writes from this process, because it does not know the process or considers it
+    /// gone. A replica whose disk has failed gives this response too.
     Fenced,
-    /// It does not keep the copy.
+    /// The replica has refused to store the write, for example because it has no room.
     Rejected(StoreError),
-    /// The call has failed.
+    /// The call failed, so the replica may or may not have stored the write.
     Unknown,
 }
 
-/// Sends copies to all their owners at the same time, as a process with that current placement. The messages
-/// for one owner follow one another. Blocks for the timeouts of a call, once for each of these.
-pub(super) fn send_copies(
+/// Sends writes to their replicas, and returns one result for each element of `outgoing`. `placement_id` is
+/// this node's current placement.
+///
+/// Different replicas are called in parallel, and the messages for one replica are sent one after another.
+/// The function can block for the timeouts of one call for each of these consecutive messages.
+pub(super) fn send_writes(
     peers: &Peers,
     placement_id: u64,
-    copies: &[Outgoing<'_>],
+    outgoing: &[Outgoing<'_>],
 ) -> Vec<ReplicaResult> {
-    let items = copies
+    let items = outgoing
         .iter()
         .enumerate()
-        .map(|(index, (owner, writes, write))| {
+        .map(|(index, (replica, writes, write))| {
             let size = writes.key().bytes.len() + write.entry.value_len() + OVERHEAD;
+            // A message names a single coordinator. After this node has rejoined as a new process, writes
+            // of the old process must not be sent under the new identity, so they get separate messages.
             let coordinator = Arc::as_ptr(writes.ticket().sequence());
-            ((*owner, coordinator), index, size)
+            ((*replica, coordinator), index, size)
         });
     let mut waiting = batches(items, MAX_BATCH);
-    let mut results = vec![ReplicaResult::Unknown; copies.len()];
+    let mut results = vec![ReplicaResult::Unknown; outgoing.len()];
     while !waiting.is_empty() {
-        let mut owners: Vec<Location> = Vec::new();
-        let firsts = waiting.extract_if(.., |batch| {
-            let owner = &batch.target.0.location;
-            let is_first = !owners.contains(owner);
-            owners.extend(is_first.then(|| owner.clone()));
-            is_first
-        });
-        let round: Vec<_> = firsts.collect();
-        let send = |owner: &mut SplitStoreClient, nth: usize| {
-            send_message(owner, placement_id, copies, &round[nth].indexes)
+        // Each pass sends only the first waiting message of each replica. This keeps a key's writes in
+        // order when they are spread over several messages.
+        let mut locations: Vec<Location> = Vec::new();
+        let mut messages = Vec::new();
+        for batch in std::mem::take(&mut waiting) {
+            let (replica, _) = batch.target;
+            if locations.contains(&replica.location) {
+                waiting.push(batch);
+            } else {
+                locations.push(replica.location.clone());
+                messages.push(batch);
+            }
+        }
+        let send = |client: &mut SplitStoreClient, nth: usize| {
+            send_message(client, placement_id, outgoing, &messages[nth].indexes)
         };
-        let receive = |owner: &mut SplitStoreClient, _| {
-            owner.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
+        // This half of the call only reads the reply, so its arguments are placeholders.
+        let receive = |client: &mut SplitStoreClient, _| {
+            client.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
         };
-        call_all(&peers.owners, &owners, send, receive, |nth, reply| {
-            let ((owner, _), indexes) = (round[nth].target, &round[nth].indexes);
+        call_all(&peers.owners, &locations, send, receive, |nth, reply| {
+            let (replica, _) = messages[nth].target;
+            let indexes = &messages[nth].indexes;
             match reply {
                 Ok(reply) => {
-                    for (index, result) in indexes.iter().zip(results_of(reply, indexes.len())) {
+                    for (index, result) in indexes.iter().zip(decode_results(reply, indexes.len()))
+                    {
                         results[*index] = result;
                     }
                 }
-                // A legacy node may have taken the place of the owner.
+                // An unknown method means that the replica has exited too, and that a legacy node may have
+                // started at its address.
                 Err(e) if e.is_unreachable() || e.is_unknown_method() => {
-                    peers.on_unreachable(owner, &e)
+                    peers.on_unreachable(replica, &e)
                 }
-                Err(e) => debug!("{e}"),
+                Err(e) => debug!("could not replicate writes: {e}"),
             }
         });
     }
     results
 }
 
-/// Sends the copies with these indexes, which have one coordinator.
+/// Sends one `replicate` message with the elements of `outgoing` at `indexes`, without waiting for the reply.
+/// All these writes must have the same coordinator.
 fn send_message(
-    owner: &mut SplitStoreClient,
+    client: &mut SplitStoreClient,
     placement_id: u64,
-    copies: &[Outgoing<'_>],
+    outgoing: &[Outgoing<'_>],
     indexes: &[usize],
 ) -> thrift::Result<()> {
-    let sequence = copies[indexes[0]].1.ticket().sequence();
-    let (primary, finished) = (sequence.coordinator().into(), sequence.first_unfinished());
-    let copies = indexes.iter().map(|index| copies[*index]);
-    let copies = copies.map(|(_, writes, write)| to_copy(writes.key().bytes.to_vec(), write));
-    owner.send(|sender| sender.replicate(primary, copies.collect(), placement_id as i64, finished))
+    let (_, first_writes, _) = outgoing[indexes[0]];
+    let sequence = first_writes.ticket().sequence();
+    let coordinator = sequence.coordinator().into();
+    // Each message also reports which earlier writes are committed, so a commit needs no message of its own.
+    let committed_before = sequence.first_unfinished();
+    let encoded = indexes.iter().map(|index| {
+        let (_, writes, write) = outgoing[*index];
+        to_copy(writes.key().bytes.to_vec(), write)
+    });
+    client.send(|sender| {
+        sender.replicate(
+            coordinator,
+            encoded.collect(),
+            placement_id as i64,
+            committed_before,
+        )
+    })
 }
 
-/// What an owner made of that many copies.
-fn results_of(reply: wire::ReplicateResult, count: usize) -> Vec<ReplicaResult> {
+/// Decodes a replica's reply to a message with `count` writes into one result for each write.
+fn decode_results(reply: wire::ReplicateResult, count: usize) -> Vec<ReplicaResult> {
     if reply.is_fenced == Some(true) {
         return vec![ReplicaResult::Fenced; count];
     }
+    // The reply lists only the rejected writes. The replica has stored all other writes.
     let placement_id = reply.placement_id.unwrap_or(0) as u64;
-    let mut results = vec![ReplicaResult::Kept(placement_id); count];
+    let mut results = vec![ReplicaResult::Stored(placement_id); count];
     for rejection in reply.rejections.unwrap_or_default() {
-        let index = usize::try_from(rejection.index.unwrap_or(-1)).ok();
-        if let Some(result) = index.and_then(|index| results.get_mut(index)) {
-            let finished = rejection.finished.map(from_read_result);
-            *result = match rejection.newer {
-                Some(newer) => ReplicaResult::Newer(newer, finished.flatten()),
-                None => {
-                    let reason = rejection.reason.unwrap_or_default();
-                    let error = StoreError::from_wire(rejection.kind, reason);
-                    // Older nodes do not send the flag, but their reasons count as out of space only for a full disk.
-                    let is_disk_full = rejection
-                        .is_disk_full
-                        .unwrap_or(error.kind() == RefusalKind::OutOfSpace);
-                    if is_disk_full {
-                        ReplicaResult::Rejected(StoreError::disk_full(error.into()))
-                    } else {
-                        ReplicaResult::Rejected(error)
-                    }
-                }
-            };
+        if let Some(index) = rejection.index
+            && let Ok(index) = usize::try_from(index)
+            && index < count
+        {
+            results[index] = decode_rejection(rejection);
         }
     }
     results
+}
+
+/// Decodes a replica's rejection of one write.
+fn decode_rejection(rejection: wire::Rejection) -> ReplicaResult {
+    if let Some(newer) = rejection.newer {
+        let committed = rejection.finished.and_then(from_read_result);
+        return ReplicaResult::Newer(newer, committed);
+    }
+    let reason = rejection.reason.unwrap_or_default();
+    let error = StoreError::from_wire(rejection.kind, reason);
+    // Nodes of version 0.1.0 send neither this flag nor a kind. Their reason is classified as "out of space"
+    // only if their disk is full, so the kind can stand in for the flag.
+    let is_disk_full = rejection
+        .is_disk_full
+        .unwrap_or(error.kind() == RefusalKind::OutOfSpace);
+    if is_disk_full {
+        ReplicaResult::Rejected(StoreError::disk_full(error.into()))
+    } else {
+        ReplicaResult::Rejected(error)
+    }
 }

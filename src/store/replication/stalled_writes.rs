@@ -1,5 +1,8 @@
-//! The thread for writes that an owner holds up. They go on until all owners have them, or are undone at
-//! their deadlines. It also sends the [replays](super::replay).
+//! The background thread for stalled writes, which are the writes that some replica has not acknowledged
+//! promptly.
+//!
+//! The thread resends each write until all live replicas have it, and tries to roll the write back once its
+//! deadline has passed. The same thread runs the [replays](super::replay).
 
 use std::time::Duration;
 
@@ -12,35 +15,42 @@ use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
 use crate::sys::Instant;
 
-/// The pause when nothing is unfinished, unless something comes before.
+/// How long the thread sleeps when it has no work. A stalled write or a change to the rebalance wakes it
+/// earlier.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the store stops.
+/// Resends stalled writes and runs replays until the store stops.
 pub(crate) fn finish_stalled_writes(view: &View, storage: &Storage, coordinator: &Coordinator) {
-    let mut open: Vec<Execution> = Vec::new();
+    let mut executions: Vec<Execution> = Vec::new();
     while !view.is_stopped() {
+        // The counter is read before looking for work. If a write stalls after that, the counter changes
+        // and the wait below returns at once.
         let changes = view.changes();
-        open.append(&mut coordinator.take_stalled());
-        start_replays(view, storage, &mut open);
-        if open.is_empty() {
+        executions.append(&mut coordinator.take_stalled());
+        start_replays(view, storage, &mut executions);
+        if executions.is_empty() {
             view.wait_for_change(changes, IDLE_INTERVAL);
             continue;
         }
-        give_up_the_late(&mut open, &view.routing(), Instant::now());
-        coordinator.replicate_round(&mut open);
-        coordinator.finish_done(&mut open, &mut []);
-        // Also when nothing is left: a replay that was superseded may begin again.
+        roll_back_overdue(&mut executions, &view.routing(), Instant::now());
+        coordinator.replicate_round(&mut executions);
+        // There are no replies to fill in. The callers retry and find their results in the result cache.
+        coordinator.commit_replicated(&mut executions, &mut []);
+        // The thread pauses even if no work is left. A superseded replay that has just ended may start
+        // again in the next pass, and without the pause that would be a busy loop.
         view.pause();
     }
 }
 
-fn give_up_the_late(open: &mut [Execution], routing: &Routing, now: Instant) {
-    for execution in open {
+/// Starts the rollback of each write whose deadline has passed, provided that a rollback is safe.
+fn roll_back_overdue(executions: &mut [Execution], routing: &Routing, now: Instant) {
+    for execution in executions {
         if execution.deadline.is_some_and(|deadline| deadline <= now) {
-            let why = format!("the replicas of the key {NOT_IN_TIME}; the write was rolled back");
+            let reason =
+                format!("the replicas of the key {NOT_IN_TIME}; the write was rolled back");
             execution
                 .writes
-                .give_up(RefusalKind::Unavailable.because(why), routing);
+                .give_up(RefusalKind::Unavailable.because(reason), routing);
         }
     }
 }
