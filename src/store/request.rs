@@ -1,4 +1,5 @@
-//! `WriteRequest`: a write on its way from a client to its primary, and what comes back.
+//! The types that describe a write: its id, the request that travels to the primary, the condition, the
+//! primary's reply, and the pending write that goes to the replicas.
 
 use std::time::Duration;
 
@@ -8,35 +9,39 @@ use super::versions::{Entry, Value};
 use crate::refusal::StoreError;
 use crate::sys::{Instant, random_bits};
 
-/// Why a conditional write is refused while the cluster has legacy nodes.
+/// The reason for refusing a conditional write while the cluster has legacy nodes.
 const NO_VERSIONS: &str = "conditional writes are not supported while the cluster has legacy nodes, \
                            whose puts have no versions";
 
-/// Why a write with an expiry is refused while the cluster has legacy nodes.
+/// The reason for refusing a write with a time to live while the cluster has legacy nodes.
 const NO_EXPIRY: &str = "a value cannot expire while the cluster has legacy nodes, which keep every \
                          value until it is deleted";
 
-/// Names one write among all. Both numbers are random; the writes of one call may have successive
-/// `number`s. A client of an older version keeps its `origin`.
+/// The unique id of a write, by which nodes recognize a retry.
+///
+/// Both halves are random, except that the writes of one call may have consecutive values of `number`. Clients
+/// of older versions use the same `origin` for all their writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId {
-    /// The first 64 bits.
+    /// The first 64 bits of the id.
     pub origin: i64,
-    /// The last 64 bits.
+    /// The last 64 bits of the id.
     pub number: i64,
 }
 
-/// Makes names of writes, each from fresh random bits of the kernel.
+/// Generates write ids from fresh random bits that it gets from the kernel.
 ///
-/// There is no state that a copy of this process could have too: neither a child of `fork()` nor a
-/// virtual machine that is copied while it runs. Assumed is that the kernel's bits differ in both: a
-/// copied machine must tell its kernel so (VM Generation ID), or have had interrupts since then. A
-/// write that was under way when the machine was copied has one name in both, and takes effect once.
+/// The generator keeps no state. A child of `fork()` or a clone of a running virtual machine therefore does
+/// not repeat the ids of its parent, provided that the two kernels return different bits. For a clone, this
+/// requires that its kernel is told about the cloning (VM Generation ID) or has handled interrupts since then.
+///
+/// A write that was in progress when the machine was cloned has the same id in both machines, so it takes
+/// effect only once.
 #[derive(Debug, Default)]
 pub struct WriteIds(());
 
 impl WriteIds {
-    /// A name that was not used before.
+    /// Returns a new id.
     pub fn next(&self) -> WriteId {
         let bits = random_bits();
         WriteId {
@@ -45,7 +50,7 @@ impl WriteIds {
         }
     }
 
-    /// Names that were not used before, as many as are taken.
+    /// Returns an endless series of new ids, which have the same `origin` and consecutive values of `number`.
     pub fn several(&self) -> impl Iterator<Item = WriteId> + use<> {
         let first = self.next();
         (0..).map(move |nth| WriteId {
@@ -55,42 +60,43 @@ impl WriteIds {
     }
 }
 
-/// One write, the same in all its attempts.
+/// A write that a client has requested. All attempts of the write have the same id and the same deadline.
 #[derive(Debug, Clone)]
 pub struct WriteRequest {
-    /// The key.
+    /// The key to write.
     pub key: Vec<u8>,
-    /// The value. None deletes the key.
+    /// The new value, or None to delete the key.
     pub value: Option<Value>,
-    /// By this a primary recognizes another attempt.
+    /// The id by which a primary recognizes further attempts of this write.
     pub id: WriteId,
-    /// An earlier attempt, which another process got, may have had effect.
+    /// True if an earlier attempt may have reached a different process, and may have taken effect there.
     pub is_retry: bool,
-    /// When the first attempt started, or before.
+    /// The time at which the first attempt started, or an earlier time.
     pub started: Instant,
-    /// The write must not start later. One that is not finished then is given up.
+    /// The time after which no primary may start the write. If the write is still pending at this time, the
+    /// primary tries to roll it back.
     pub deadline: Instant,
-    /// Nothing is written unless it is met.
+    /// The condition that the key must meet for the write to take effect, if there is one.
     pub condition: Option<Condition>,
-    /// When the value expires. The primary gives the value that time, as the network counts it.
+    /// The time at which the value expires, on this process's clock. The primary converts it to cluster time.
     pub expires: Option<Instant>,
-    /// Where this process has sent the latest attempt.
+    /// The destination of the latest attempt that this process has sent.
     pub sent_to: SentTo,
 }
 
-/// Where an attempt of a write went.
+/// The destination of an attempt of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SentTo {
-    /// There was none yet.
+    /// No attempt has been sent yet.
     Nobody,
-    /// To this process, as the primary of the key.
+    /// The attempt was sent directly to this primary.
     Primary(NodeId),
-    /// To a node that finds the primary itself.
+    /// The attempt was sent to a node that forwards it, so the sender does not know which primary received it.
     AnyNode,
 }
 
 impl WriteRequest {
-    /// A write without a condition that starts now, and may take so long.
+    /// Creates an unconditional write that starts at once. Its deadline is `time` after its start.
     pub fn new((key, value): Mutation, id: WriteId, time: Duration) -> WriteRequest {
         let started = Instant::now();
         WriteRequest {
@@ -106,10 +112,13 @@ impl WriteRequest {
         }
     }
 
-    /// The next attempt. Only the process that got the last one knows what became of it, so for any
-    /// other one it is a retry. That also holds after "not the primary": a call is sent again when its
-    /// connection breaks, and the reply may be that of a new process.
+    /// Records that the next attempt goes to `to`, and returns the request to send.
+    ///
+    /// Only the process that received an attempt knows its result. The write is therefore marked as a retry
+    /// as soon as its attempts may have reached two different processes.
     pub fn attempt(&mut self, to: SentTo) -> WriteRequest {
+        // This also applies if the previous reply was "not the primary". A call is resent when its connection
+        // breaks, so that reply may have come from a new process after the old process executed the write.
         self.is_retry |= match &self.sent_to {
             SentTo::Nobody => false,
             SentTo::Primary(_) => self.sent_to != to,
@@ -119,17 +128,16 @@ impl WriteRequest {
         self.clone()
     }
 
-    /// The milliseconds until the value expires, if it does: at least 1.
+    /// Returns the remaining time to live in milliseconds, or None if the value does not expire. The result is
+    /// at least 1, even if the expiry time has passed.
     pub fn ttl(&self) -> Option<i64> {
-        let left = self.expires?.saturating_duration_since(Instant::now());
-        Some(
-            i64::try_from(left.as_micros().div_ceil(1_000))
-                .unwrap_or(i64::MAX)
-                .max(1),
-        )
+        let remaining = self.expires?.saturating_duration_since(Instant::now());
+        let millis = i64::try_from(remaining.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
+        Some(millis.max(1))
     }
 
-    /// Does its result depend on what the key has? A deletion tells whether there was a value.
+    /// Returns true if the result of this write depends on the key's current entry. This is the case for a
+    /// conditional write, and for a deletion, which reports whether the key had a value.
     pub fn depends_on_value(&self) -> bool {
         self.value.is_none() || self.condition.is_some()
     }
@@ -148,20 +156,24 @@ impl WriteRequest {
     }
 }
 
-/// On what a write depends.
+/// The condition of a conditional write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// A client's: the key has this version; 0: it has no value. A tombstone counts as no value.
+    /// The key must have this version. Version 0 means that the key must have no value, which is also true of
+    /// a deleted key. Clients use this condition.
     Version(i64),
-    /// That of a copy from a legacy node: nothing has been written since this version.
+    /// The key must not have been written since it had this version. A node uses this condition when it copies
+    /// a value from a legacy node.
     Unchanged(i64),
 }
 
 impl Condition {
-    /// The outcome of a write if this is not met by what the key has at that time. None if it is
-    /// met. An expired value is none, but has its version until it is deleted or replaced.
+    /// Checks the condition against `held`, the key's entry at the cluster time `unix_millis`. Returns None if
+    /// the condition is met. Otherwise returns the result that the write's caller gets.
     ///
-    /// The version of an entry never returns, so only "no value" can be met after it was not.
+    /// An expired value meets the condition "no value", but it also keeps its version until it is deleted or
+    /// replaced. A key never returns to an earlier version, so "no value" is the only condition that can be met
+    /// after it has failed once.
     pub fn unmet(self, held: Option<&Entry>, unix_millis: i64) -> Option<WriteOutcome> {
         let version = held.map_or(0, |entry| entry.version);
         let existed = held.is_some_and(|entry| !entry.is_tombstone());
@@ -170,7 +182,11 @@ impl Condition {
             Condition::Version(0) => !existed || has_expired,
             Condition::Version(wanted) | Condition::Unchanged(wanted) => wanted == version,
         };
-        (!is_met).then_some(WriteOutcome {
+        if is_met {
+            return None;
+        }
+        Some(WriteOutcome {
+            // A client sees a deleted key as version 0, not as the version of its tombstone.
             version: if existed { version } else { 0 },
             existed,
             is_undone: false,
@@ -179,22 +195,23 @@ impl Condition {
     }
 }
 
-/// What became of a write.
+/// The result of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WriteOutcome {
-    /// The version that it wrote, or that its undo wrote. If its condition was not met, the one
-    /// that the key had, 0 without a value.
+    /// The version that the write created, or the version of its rollback. If the condition was not met, this
+    /// is the version that the key had, or 0 if the key had no value.
     pub version: i64,
-    /// Was there a value before?
+    /// True if the key had a value before the write.
     pub existed: bool,
-    /// It was given up, and what the key had before was restored.
+    /// True if the write was refused or rolled back, so that the key kept its previous value.
     pub is_undone: bool,
-    /// Its condition was not met, and nothing was written. The Thrift interface calls this `differs`.
+    /// True if the write's condition was not met, so that nothing was written. The Thrift interface calls this
+    /// field `differs`.
     pub is_unmet: bool,
 }
 
 impl WriteOutcome {
-    /// That of a write which has had no effect and never will.
+    /// The result of a write that has not taken effect and never will.
     pub const UNDONE: WriteOutcome = WriteOutcome {
         version: 0,
         existed: false,
@@ -203,14 +220,14 @@ impl WriteOutcome {
     };
 }
 
-/// The reply of a primary to a write.
+/// A primary's reply to one attempt of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteReply {
-    /// It has taken effect.
+    /// The write has been executed. It has taken effect, unless the result says that its condition was not met.
     Done(WriteOutcome),
-    /// The process is not the primary of the key, and did nothing.
+    /// The process is not the primary of the key, and it did not execute this attempt.
     NotPrimary,
-    /// It may be in progress: ask again with the same id.
+    /// The write has no result yet and may be in progress. The sender should retry with the same id.
     Unfinished,
     /// The write was refused. A refusal by a primary is final, but a node that forwards the write may
     /// also report an unknown outcome.
@@ -218,30 +235,32 @@ pub enum WriteReply {
 }
 
 impl WriteReply {
-    /// The result of the write. None if it needs another attempt.
+    /// Returns the result of the write, or None if the write needs another attempt.
     pub fn into_result(self) -> Option<Result<WriteOutcome, StoreError>> {
         match self {
             WriteReply::Done(outcome) => Some(Ok(outcome)),
-            WriteReply::Refused(why) => Some(Err(why)),
+            WriteReply::Refused(error) => Some(Err(error)),
             WriteReply::NotPrimary | WriteReply::Unfinished => None,
         }
     }
 }
 
-/// A write that has its version. Each owner gets a copy of it.
+/// A write that has been assigned a version, in the form in which its coordinator sends it to the replicas.
 #[derive(Debug, Clone)]
 pub struct PendingWrite {
-    /// Its id. None only for a replay of an entry whose write is not known.
+    /// The id of the write. It is None only in a replay, if the id is unknown or the write was skipped.
     pub id: Option<WriteId>,
-    /// Its number among the writes of this process.
+    /// The write's number among all writes that its coordinator has started. The coordinator uses these numbers
+    /// to tell the replicas which writes are committed.
     pub sequence: i64,
-    /// What the owners get.
+    /// The entry that the replicas store.
     pub entry: Entry,
-    /// The version that it must follow directly, because it depends on that one.
+    /// The version that this write must follow directly, if the write depends on the previous entry. The
+    /// replicas treat any other coordinator's write between the two versions as skipped.
     pub replaces: Option<i64>,
-    /// What its caller gets.
+    /// The result that the write's caller gets, and that the replicas cache for retries.
     pub outcome: WriteOutcome,
-    /// An owner must keep it whether it has room or not.
+    /// True if a replica must store the write even if it has no room.
     pub must_keep: bool,
 }
 

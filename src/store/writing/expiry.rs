@@ -1,13 +1,15 @@
-//! Expiry: how values go whose time has come.
+//! Expiry: deletes the values whose time to live has passed.
 //!
-//! A value carries the network's time of its expiry, wherever it is copied. That time alone does not
-//! take it away: clocks drift, and a value must not be gone at one primary and back at the next.
-//! It is gone when it was deleted, by a write that the primary makes only if the time has come by
-//! its own clock. Who reads an expired value has it deleted first, and reads again. A thread does
-//! the same for values that nobody reads.
+//! A value carries its expiry time, in cluster time, to every replica. Reaching that time does not by itself
+//! remove the value. Clocks drift, so a value could otherwise be missing at one primary and reappear at the
+//! next primary after a failover.
 //!
-//! The thread walks through the table in short parts. So a value that expires costs nothing but
-//! the eight bytes of its time, and any other value nothing at all.
+//! Instead, an expired value is removed by a replicated deletion, which the primary executes only if the value
+//! has expired on the primary's own clock. A read that finds an expired value requests that deletion and then
+//! reads again. A background thread requests the deletion of the expired values that nobody reads.
+//!
+//! That thread scans the table a page at a time, so there is no index of expiry times. A value with a time to
+//! live needs only eight extra bytes, and other values need none.
 
 use std::sync::Arc;
 
@@ -22,7 +24,7 @@ use crate::store::table::{Cursor, PAGE, Row, STRIPES};
 use crate::store::types::call_deadline;
 use crate::sys::Instant;
 
-/// Deletes values whose time has come. Shared by threads.
+/// Deletes expired values. It is shared between threads.
 pub(crate) struct Expiry {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -38,28 +40,31 @@ impl Expiry {
         })
     }
 
-    /// Deletes the expired values among the next rows of the table, as many as a scan reads, if
-    /// they are read at this node. Returns where to continue.
+    /// Scans one page of the table, starting at `cursor`, and deletes the expired values in it. Returns the
+    /// cursor of the next page, or None if there is nothing more to scan.
     ///
     /// # Errors
-    /// As for [`expire`](Expiry::expire).
+    /// Fails if [`expire`](Expiry::expire) fails.
     pub fn expire_part(&self, cursor: &Cursor) -> Result<Option<Cursor>, StoreError> {
         if !self.storage.table.has_expiring() {
             return Ok(None);
         }
         let (table, now) = (&self.storage.table, self.view.node.time());
+        // Only the keys are needed, so each expired row is selected with zero bytes of its value.
         let select = |row: &Row<'_>| row.expires_at().filter(|time| *time <= now).map(|_| 0);
         let page = table.page_by(cursor, PAGE, STRIPES, |_| true, select);
+        // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
+        // answers the reads of a key requests its deletion.
         let is_local = |key: &&[u8]| self.view.read_route(Key::new(key)) == ReadRoute::Local;
         let expired = page.entries.iter().map(|(key, _)| key.as_slice());
         self.expire(expired.filter(is_local), call_deadline())?;
         Ok(page.next)
     }
 
-    /// Deletes the values of these keys whose time has come by the clocks of their primaries.
+    /// Deletes the value of each key, provided that the value has expired on the clock of the key's primary.
     ///
     /// # Errors
-    /// Not all could be deleted until the deadline.
+    /// Fails if this node does not accept writes, or if some deletion has not succeeded by `deadline`.
     pub fn expire<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
@@ -68,20 +73,27 @@ impl Expiry {
         let mut keys: Vec<&[u8]> = keys.collect();
         while !keys.is_empty() {
             let request = |key: &&[u8]| WriteRequest {
-                // It has no value, or an expired one.
+                // This condition is met only if the key has no value or an expired value. It protects a
+                // new value that a client has written since the caller read the key.
                 condition: Some(Condition::Version(0)),
                 deadline,
                 ..self.writer.request((key.to_vec(), None))
             };
-            let deleted = self
+            let results = self
                 .writer
                 .write_requests(keys.iter().map(request).collect())?;
-            let mut deleted = deleted.into_iter();
-            // Others may have written one at the same time.
-            keys.retain(|_| deleted.next().is_none_or(|result| result.is_err()));
+            // A deletion can fail because another node wrote the key at the same time, so failed deletions
+            // are repeated. An unmet condition is not a failure.
+            let mut failed = Vec::new();
+            for (key, result) in keys.into_iter().zip(results) {
+                if result.is_err() {
+                    failed.push(key);
+                }
+            }
+            keys = failed;
             if !keys.is_empty() && !self.view.pause_until(deadline) {
                 return Err(RefusalKind::Unavailable
-                    .because("an expired value could not be deleted in time"));
+                    .because("an expired value could not be deleted in time; try again later"));
             }
         }
         Ok(())

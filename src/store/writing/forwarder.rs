@@ -1,5 +1,8 @@
-//! `WriteForwarder`: brings writes to their primaries. What many threads write goes to one primary in
-//! one call, also if that is this process. Used by nodes, and by clients that know the ring.
+//! `WriteForwarder`: sends writes to their primaries in batches.
+//!
+//! Writes that different threads make for the same primary travel together in one call. They are batched even
+//! if the primary is this process, so that it can replicate them together. Both store nodes and clients that
+//! know the ring use the forwarder.
 
 use std::sync::Arc;
 
@@ -15,32 +18,41 @@ use crate::store::types::SplitStoreClient;
 use crate::store::wire::from_request;
 use crate::sys::Instant;
 
-/// The most bytes of keys and values in one call, unless one pair is larger.
+/// The maximum size of the writes in one call, in bytes, unless a single write is larger.
 const MAX_BATCH: usize = 256 * 1024;
 
-/// Bytes that a write takes in a message beyond its key and value.
+/// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 64;
 
-/// Is told when a primary could not be called, on the thread that called.
+/// The callback that is told when a call to a primary has failed. It runs on the thread that made the call.
 type OnFailedCall = dyn Fn(&Location, &Error) + Send + Sync;
 
-/// Forwards writes. Shared by threads.
+/// Says whether the thread that starts a write may make the call to the primary itself.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SendMode {
+    /// The thread may make one call and block until it ends, which avoids waking another thread.
+    MayBlock,
+    /// Background threads make all calls.
+    Background,
+}
+
+/// Sends writes to their primaries. It is shared between threads.
 pub(crate) struct WriteForwarder {
     calls: Batcher<WriteRequest, WriteReply>,
 }
 
-/// Other processes.
-struct Primaries {
+/// Makes the calls to the primaries that are other processes.
+struct RemotePrimaries {
     pool: Arc<Pool<SplitStoreClient>>,
     clocks: PrimaryClocks,
     on_failed: Box<OnFailedCall>,
 }
 
-/// The process that an attempt is for.
+/// Returns the primary to which an attempt is addressed.
 fn primary_of(attempt: &WriteRequest) -> &NodeId {
     match &attempt.sent_to {
         SentTo::Primary(primary) => primary,
-        _ => unreachable!("only attempts at a primary are forwarded"),
+        _ => unreachable!("a forwarded attempt must be addressed to a primary"),
     }
 }
 
@@ -50,67 +62,77 @@ impl Item for WriteRequest {
         self.key.len() + value + OVERHEAD
     }
 
-    /// All writes of a message are for the same process.
+    /// Returns true if both writes are addressed to the same process. The same address is not enough, because
+    /// a message names one generation of the primary.
     fn can_join(&self, first: &WriteRequest) -> bool {
         self.sent_to == first.sent_to
     }
 }
 
 impl WriteForwarder {
-    /// A forwarder that calls by `pool`. `execute` executes writes whose primary is this process,
-    /// after it has called its last argument, and returns None for others.
+    /// Creates a forwarder that calls primaries over the connections in `pool`.
+    ///
+    /// Each batch is first offered to `execute_locally`. If the batch's primary is this process, that function
+    /// must call its last argument to report the batch as sent, execute the writes, and return the replies.
+    /// Otherwise it must return None, and the forwarder calls the primary.
     pub fn new(
         pool: Arc<Pool<SplitStoreClient>>,
         on_failed: impl Fn(&Location, &Error) + Send + Sync + 'static,
-        execute: impl Fn(&NodeId, &[WriteRequest], &dyn Fn()) -> Option<Vec<WriteReply>>
+        execute_locally: impl Fn(&NodeId, &[WriteRequest], &dyn Fn()) -> Option<Vec<WriteReply>>
         + Send
         + Sync
         + 'static,
     ) -> WriteForwarder {
-        let others = Primaries {
+        let remote = RemotePrimaries {
             pool,
             clocks: PrimaryClocks::default(),
             on_failed: Box::new(on_failed),
         };
         let call = move |_: &Location, writes: &[WriteRequest], on_sent: &dyn Fn()| {
             let primary = primary_of(&writes[0]);
-            let executed = execute(primary, writes, on_sent);
-            executed.unwrap_or_else(|| others.write(primary, writes, on_sent))
+            match execute_locally(primary, writes, on_sent) {
+                Some(replies) => replies,
+                None => remote.write(primary, writes, on_sent),
+            }
         };
         let calls = Batcher::new(MAX_BATCH, call);
         WriteForwarder { calls }
     }
 
-    /// Sends writes to their primaries, all at the same time. No reply to one that may or may not
-    /// have been executed. Blocks for the timeouts of a call, three times if the clock of a
-    /// primary is not known and a call is in flight.
+    /// Sends writes to their primaries in parallel, and returns the replies in the same order. A reply is None
+    /// if the call failed, in which case the write may or may not have been executed.
+    ///
+    /// Blocks for up to three times the timeouts of a call. It may have to wait for a call that is already in
+    /// flight, then ask for the primary's clock, and then send the writes.
     pub fn send(&self, writes: Vec<WriteRequest>) -> Vec<Option<WriteReply>> {
         let write = |write: WriteRequest| (primary_of(&write).location.clone(), write);
         self.calls.call(writes.into_iter().map(write).collect())
     }
 
-    /// Sends writes to their primaries. `on_reply` gets no reply to one that may or may not have been
-    /// executed, and must not block. Never blocks, or if it `may_call`, for one call.
-    pub fn start(&self, writes: Vec<(WriteRequest, OnReply<WriteReply>)>, may_call: bool) {
+    /// Starts to send writes to their primaries, and passes each reply to the write's callback, which must not
+    /// block. The callback gets None if the call failed, in which case the write may or may not have been
+    /// executed.
+    pub fn start(&self, writes: Vec<(WriteRequest, OnReply<WriteReply>)>, mode: SendMode) {
         let write = |(write, on_reply)| (primary_of(&write).location.clone(), write, on_reply);
         let writes = writes.into_iter().map(write).collect();
-        match may_call {
-            true => self.calls.submit(writes),
-            false => self.calls.post(writes),
+        match mode {
+            SendMode::MayBlock => self.calls.submit(writes),
+            SendMode::Background => self.calls.post(writes),
         }
     }
 }
 
-impl Primaries {
-    /// Sends writes to their primary, another process.
+impl RemotePrimaries {
+    /// Sends a batch of writes to `primary` and returns the replies. Returns an empty list if a call fails.
     fn write(
         &self,
         primary: &NodeId,
         writes: &[WriteRequest],
         on_sent: &dyn Fn(),
     ) -> Vec<WriteReply> {
-        // Without the primary's clock no deadline can be told.
-        let Some(times) = self.times_at(primary, writes) else {
+        // A write is never sent without a deadline on the primary's clock. It could otherwise be delayed
+        // until its result has left the result cache, and then be executed a second time.
+        let Some(times) = self.convert_times(primary, writes) else {
             return Vec::new();
         };
         let encode = || {
@@ -123,37 +145,45 @@ impl Primaries {
         self.call(primary, encode, on_sent).unwrap_or_default()
     }
 
-    /// Calls a primary, which tells its clock.
+    /// Makes one `write_as_primary` call with the writes that `encode` returns, and records the primary's clock
+    /// from the reply. Returns None if the call fails.
     fn call(
         &self,
         primary: &NodeId,
-        writes: impl Fn() -> Vec<wire::Write>,
+        encode: impl Fn() -> Vec<wire::Write>,
         on_sent: &dyn Fn(),
     ) -> Option<Vec<WriteReply>> {
-        let reply = self.pool.call(&primary.location, |client| {
-            client.send(|sender| sender.write_as_primary(writes(), primary.generation))?;
+        let result = self.pool.call(&primary.location, |client| {
+            client.send(|sender| sender.write_as_primary(encode(), primary.generation))?;
             on_sent();
+            // This half of the call only reads the reply, so its arguments are placeholders.
             client.receive(|receiver| receiver.write_as_primary(Vec::new(), 0))
         });
-        let reply = reply
-            .map_err(|e| (self.on_failed)(&primary.location, &e))
-            .ok()?;
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(error) => {
+                (self.on_failed)(&primary.location, &error);
+                return None;
+            }
+        };
         let clock = reply.clock.unwrap_or(0);
         self.clocks.record(primary.clone(), clock, Instant::now());
         let results = reply.results.unwrap_or_default();
         Some(results.into_iter().map(WriteReply::from).collect())
     }
 
-    /// The start and the deadline of each write by the clock of a process. None if that does not tell it.
-    fn times_at(&self, process: &NodeId, writes: &[WriteRequest]) -> Option<Vec<(i64, i64)>> {
-        if self.clocks.is_needed(process, Instant::now()) {
-            self.call(process, Vec::new, &|| ())?;
+    /// Returns the start time and the deadline of each write on the clock of `primary`. Returns None if that
+    /// clock cannot be read.
+    fn convert_times(&self, primary: &NodeId, writes: &[WriteRequest]) -> Option<Vec<(i64, i64)>> {
+        if self.clocks.is_needed(primary, Instant::now()) {
+            // A call without writes does nothing except return the primary's clock.
+            self.call(primary, Vec::new, &|| ())?;
         }
         let now = Instant::now();
-        let time = |time| self.clocks.time(process, time, now);
+        let convert = |time| self.clocks.time(primary, time, now);
         writes
             .iter()
-            .map(|write| time(write.started).zip(time(write.deadline)))
+            .map(|write| convert(write.started).zip(convert(write.deadline)))
             .collect()
     }
 }

@@ -1,11 +1,22 @@
-//! Writing: from the node that a client calls (`writer`) to the key's `primary`.
+//! Writing: how a write travels from the node that a client calls to the primary of its key, and how the primary
+//! executes it.
 //!
-//! The writes of one key follow one another, and each gets a larger version than the one before. Calls
-//! `copies` and the parts below it.
+//! 1. The `writer` on the node that the client called checks the write, and gives it an id and a deadline.
+//!    It repeats the next step until the write has a result or the deadline has passed.
+//! 2. The `forwarder` sends the write to the key's primary, in one batch with other writes for that primary.
+//!    It uses [`primary_clocks`] to express the deadline on the primary's clock.
+//! 3. The `primary` locks the key, so that the writes of one key run one after another. It recognizes a
+//!    retry, checks the write's condition, and assigns a version that is larger than the previous version.
+//! 4. The module `replication` sends the write to the other replicas and commits it.
 //!
-//! A primary holds the lock of a key while it calls other nodes. Those calls take no such lock, so our
-//! nodes cannot wait for one another in a circle. A legacy node may forward a call back to its caller,
-//! which then waits until its own call times out.
+//! Two more modules start writes. `expiry` deletes values whose time to live has passed, and `oneway_puts`
+//! executes the `put` call of the legacy protocol, which has no reply.
+//!
+//! A primary holds the lock of a key while it calls other nodes. The other nodes take no key lock to answer
+//! those calls, so nodes cannot wait for each other in a cycle. A legacy node is the exception: it may forward
+//! a call back to its caller, which then waits until its own call times out.
+//!
+//! This module calls `replication` and the parts below it.
 
 pub(super) mod expiry;
 pub(crate) mod forwarder;

@@ -1,5 +1,9 @@
-//! `OnewayPuts`: the original's `put`, which has no reply. It cannot be refused, so it waits until it can
-//! be executed.
+//! `OnewayPuts`: executes the `put` call of the legacy protocol, which has no reply.
+//!
+//! The sender never learns that a put has failed, and a legacy node deletes a key as soon as it has handed the
+//! key over with a put. A put that cannot be executed at once is therefore queued and retried.
+//!
+//! The same queue holds the values that reads have found on legacy nodes, until they are copied to the replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +22,25 @@ use crate::store::storage::Storage;
 use crate::store::types::call_deadline;
 use crate::store::versions::{Entry, Value, written_at};
 
-/// The most waiting puts that are executed at a time.
-const KEYS: usize = 64;
+/// The maximum number of queued puts that one call of `execute_waiting_puts` executes.
+const PUTS_PER_PASS: usize = 64;
 
-/// How long it may take to copy a value that was read at a legacy node.
+/// The time limit for copying a value that a read has found on a legacy node.
 const COPY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a put is tried, in milliseconds. One minute.
-const PUT_TIMEOUT: i64 = 60_000;
+/// How long a put is retried before it is dropped, in milliseconds.
+const PUT_TIMEOUT_MS: i64 = 60_000;
 
-/// Executes puts, at once or later. Shared by threads.
+/// Says when a put is being executed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timing {
+    /// The put has just arrived.
+    OnArrival,
+    /// The put has waited in the queue, so the key may have been written since the put arrived.
+    AfterWaiting,
+}
+
+/// Executes one-way puts, either at once or from the queue. It is shared between threads.
 pub(crate) struct OnewayPuts {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -56,53 +69,72 @@ impl OnewayPuts {
         }
     }
 
-    /// Executes a one-way put, or keeps it until it can be executed.
+    /// Executes a one-way put, or queues it if it cannot be executed yet. Logs a warning if the put is lost.
     pub fn put(&self, key: Vec<u8>, value: Vec<u8>) {
         let put = WaitingPut {
             value,
             at: self.view.node.time(),
             seen: None,
         };
+        // If an earlier put of the key is queued, this put replaces it in the queue. Executing this put
+        // directly would leave the older value to be executed afterwards.
         let must_wait =
             !self.view.routing().is_serving() || self.legacy.waiting_puts.lock().contains(&key);
         let is_mixed = self.legacy.is_mixed();
-        let execute = || match is_mixed {
-            true => self.execute_put(&key, &put, false),
-            false => self.writer.write(&key, Some(&put.value), None).map(drop),
-        };
-        // An empty value may be one that a legacy node has made up, so none waits.
-        if (!must_wait && execute().is_ok()) || put.value.is_empty() {
+        if !must_wait {
+            // With legacy nodes in the cluster, the put may be a stale handover and has to be checked first.
+            let result = if is_mixed {
+                self.execute_put(&key, &put, Timing::OnArrival)
+            } else {
+                self.writer.write(&key, Some(&put.value), None).map(drop)
+            };
+            if result.is_ok() {
+                return;
+            }
+        }
+        // A legacy node makes up empty values for keys that were only read. An empty put is never queued,
+        // because it could replace a real value in the queue.
+        if put.value.is_empty() {
             return;
         }
         let lost = format!("the put of {} was lost", Key::new(&key));
-        if let Err(why) = self.storage.limits.check_sizes(key.len(), put.value.len()) {
-            warn!("{lost}: {why}");
-        } else if !self.legacy.waiting_puts.lock().add(key, put) {
-            warn!("{lost}: too many puts wait until this node serves");
+        if let Err(error) = self.storage.limits.check_sizes(key.len(), put.value.len()) {
+            warn!("{lost}: {error}");
+            return;
+        }
+        let is_queued = self.legacy.waiting_puts.lock().add(key, put);
+        if !is_queued {
+            warn!("{lost}: too many puts are already waiting for this node to execute them");
         }
     }
 
-    /// Executes some of the puts after that of this key, until one fails. Returns where to
-    /// continue.
+    /// Executes queued puts in the order of their keys, starting after the key `after`. Stops at the first put
+    /// that fails, or after `PUTS_PER_PASS` puts. Returns the value of `after` for the next call.
     pub fn execute_waiting_puts(&self, mut after: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        for _ in 0..KEYS {
+        for _ in 0..PUTS_PER_PASS {
             if !self.view.routing().is_serving() || self.view.is_stopped() {
                 return after;
             }
+            // The queue is unlocked again before the put runs, because the put calls other nodes.
             let next = self.legacy.waiting_puts.lock().after(after.as_deref());
             let (key, put) = next?;
-            let executed = self.execute_put(&key, &put, true);
-            if let Err(why) = &executed {
-                debug!("the put of {} waits: {why}", Key::new(&key));
+            let result = self.execute_put(&key, &put, Timing::AfterWaiting);
+            if let Err(error) = &result {
+                debug!(
+                    "could not execute the queued put of {}: {error}",
+                    Key::new(&key)
+                );
             }
-            let is_over = self.view.node.time() - put.at >= PUT_TIMEOUT;
-            if executed.is_ok() || is_over || put.seen.is_some() {
+            let has_timed_out = self.view.node.time() - put.at >= PUT_TIMEOUT_MS;
+            // A value that a read has found is tried only once, because the legacy node still has it.
+            if result.is_ok() || has_timed_out || put.seen.is_some() {
                 self.legacy.waiting_puts.lock().finish(&key, &put);
             }
-            if let Err(why) = executed {
-                if is_over {
-                    warn!("the put of {} was lost: {why}", Key::new(&key));
+            if let Err(error) = result {
+                if has_timed_out {
+                    warn!("the put of {} was lost: {error}", Key::new(&key));
                 }
+                // The next call continues after this key, so that one failing put does not block the queue.
                 return Some(key);
             }
             after = Some(key);
@@ -110,18 +142,15 @@ impl OnewayPuts {
         after
     }
 
-    /// Writes what was put, unless that is known, or older than what our nodes have.
-    fn execute_put(
-        &self,
-        key: &[u8],
-        put: &WaitingPut,
-        has_waited: bool,
-    ) -> Result<(), StoreError> {
-        if let Some(seen) = put.seen {
-            // Not put to the owner again, which may have a newer value by now.
-            let copy = (key.to_vec(), Some(Value::of(key, &put.value)));
-            let mut request = WriteRequest::new(copy, self.writer.ids.next(), COPY_TIMEOUT);
-            request.condition = Some(Condition::Unchanged(seen));
+    /// Writes the value of a put, unless the replicas already have that value or a newer one.
+    fn execute_put(&self, key: &[u8], put: &WaitingPut, timing: Timing) -> Result<(), StoreError> {
+        if let Some(seen_version) = put.seen {
+            // A read found this value on a legacy node. The condition keeps the value from overwriting a
+            // later write. It also stops the primary from sending the value back to the legacy node, which
+            // may have a newer value by this time.
+            let mutation = (key.to_vec(), Some(Value::of(key, &put.value)));
+            let mut request = WriteRequest::new(mutation, self.writer.ids.next(), COPY_TIMEOUT);
+            request.condition = Some(Condition::Unchanged(seen_version));
             let me = self.view.routing().me().clone();
             self.primary.write_as_primary(&me, &[request]);
             return Ok(());
@@ -130,21 +159,23 @@ impl OnewayPuts {
             .lookup
             .read_latest(&[Key::new(key)], call_deadline(), false)?;
         let latest = latest.into_iter().next().flatten();
-        if self.is_needed(Key::new(key), put, latest.as_ref(), has_waited) {
-            self.writer.write(key, Some(&put.value), None).map(drop)
-        } else {
-            Ok(())
+        if self.should_write(Key::new(key), put, latest.as_ref(), timing) {
+            self.writer.write(key, Some(&put.value), None)?;
         }
+        Ok(())
     }
 
-    /// Does a put change what our nodes have? A legacy node forwards what belongs to others by
-    /// its ring, hands over empty values of keys that were only asked for, and hands over old ones.
-    fn is_needed(
+    /// Returns true if a put should replace `latest`, which is the key's entry on the replicas.
+    ///
+    /// Not every put is a new write by a client. A legacy node forwards the puts of keys that its own ring
+    /// assigns to other nodes. When it hands keys over, it may also send outdated values, and empty values for
+    /// keys that were only read.
+    fn should_write(
         &self,
         key: Key<'_>,
         put: &WaitingPut,
         latest: Option<&Entry>,
-        has_waited: bool,
+        timing: Timing,
     ) -> bool {
         if put.value.is_empty() {
             return false;
@@ -152,12 +183,19 @@ impl OnewayPuts {
         let Some(latest) = latest else {
             return true;
         };
-        let doubts = self.legacy.doubts.lock();
-        let has_one_ring = !doubts.has_ring_changed(put.at);
-        let is_same = latest.value.as_deref() == Some(&put.value);
-        let may_differ_there = has_one_ring && doubts.has_peers();
-        let is_known = is_same && !may_differ_there;
-        let is_older = has_waited && written_at(latest.version) > put.at;
-        !is_known && !is_older && !doubts.is_late_handover(key, latest, put.at)
+        let lag = self.legacy.doubts.lock();
+        // A put of the current value is still written if a legacy node may hold a different value. Just after
+        // a ring change it is not, because it may be this cluster's own write that a legacy node sent back.
+        let is_ring_stable = !lag.has_ring_changed(put.at);
+        let legacy_may_differ = is_ring_stable && lag.has_peers();
+        let is_same_value = latest.value.as_deref() == Some(&put.value);
+        if is_same_value && !legacy_may_differ {
+            return false;
+        }
+        // A queued put must not overwrite a write that was made while the put was waiting.
+        if timing == Timing::AfterWaiting && written_at(latest.version) > put.at {
+            return false;
+        }
+        !lag.is_late_handover(key, latest, put.at)
     }
 }

@@ -1,11 +1,13 @@
-//! `PrimaryClocks`: deadlines by the clocks of other processes.
+//! `PrimaryClocks`: converts the deadline of a write to the clock of the primary that will execute it.
 //!
-//! A request may wait in the network or in a kernel for as long as TCP likes, also after its
-//! caller has given up. So a write tells its primary until when it may start, by the clock of
-//! the primary, which alone can judge that when it reads the request. No clocks have to agree:
-//! each reply has the primary's time, and the caller adds the time that passes by its own
-//! clock. It counts from when the reply arrived, which is later than when the primary looked at
-//! its clock: so the deadline is too early by the time that the reply took, never too late.
+//! A request can be delayed in the network or in a kernel buffer for any length of time, even after its sender
+//! has given up. Only the primary can tell, when it reads the request, whether the request is too late. Each
+//! write therefore carries a deadline on the primary's own clock.
+//!
+//! The clocks of the two processes do not have to agree. Every reply from a primary includes the primary's
+//! time, and the sender adds the time that has passed on its own clock since that reply arrived. The primary
+//! read its clock before the reply arrived, so the converted deadline is early by the travel time of the
+//! reply. It is never late.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,48 +15,57 @@ use std::time::Duration;
 use crate::store::placement::NodeId;
 use crate::sys::{Instant, Mutex};
 
-/// After this time a clock is asked for again: two clocks drift apart by a few milliseconds in it.
+/// How long a reading of another clock remains usable. Two clocks drift apart by a few milliseconds in
+/// this time.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-/// It is asked for already after this time, so that it does not become too old while a call waits.
+/// The age at which a reading is refreshed. This is well below `MAX_AGE`, so that a reading does not become
+/// unusable while a call is waiting.
 const REFRESH_AGE: Duration = Duration::from_secs(30);
 
-/// What is known of the clocks of other processes. Shared by threads.
+/// The latest readings of the clocks of other processes. It is shared between threads.
 #[derive(Debug, Default)]
 pub struct PrimaryClocks {
-    /// The time of each process in milliseconds, and when it was received. Held for a look-up.
+    /// For each process, the time that it reported in milliseconds, and the local time at which the report
+    /// arrived. The lock is held only for a lookup or an update.
     known: Mutex<HashMap<NodeId, (i64, Instant)>>,
 }
 
 impl PrimaryClocks {
-    /// A reply with the time of `process` arrived at `now`.
+    /// Records that a reply from `process` arrived at the local time `now` and reported the time `clock`.
     pub fn record(&self, process: NodeId, clock: i64, now: Instant) {
         let mut known = self.known.lock();
         if !known.contains_key(&process) {
-            // Keeps the map from growing with every process that was ever called.
+            // Old readings are dropped here, or the map would keep every process that was ever called.
             known.retain(|_, (_, at)| now.saturating_duration_since(*at) < MAX_AGE);
         }
         known.insert(process, (clock, now));
     }
 
-    /// Is it time to ask for the clock of `process`?
+    /// Returns true if the caller should ask `process` for its time, because there is no recent reading.
     pub fn is_needed(&self, process: &NodeId, now: Instant) -> bool {
         let known = self.known.lock();
-        let is_recent = |(_, at): &(i64, Instant)| now.saturating_duration_since(*at) < REFRESH_AGE;
-        !known.get(process).is_some_and(is_recent)
+        match known.get(process) {
+            Some((_, received_at)) => now.saturating_duration_since(*received_at) >= REFRESH_AGE,
+            None => true,
+        }
     }
 
-    /// That time by the clock of `process`, or an earlier one. None if its clock is not known well
-    /// enough at `now`.
+    /// Converts the local `time` to milliseconds on the clock of `process`. The result may be slightly early,
+    /// but it is never late. Returns None if there is no reading of that clock that is still usable at `now`.
     pub fn time(&self, process: &NodeId, time: Instant, now: Instant) -> Option<i64> {
         let known = self.known.lock();
-        let (clock, at) = known.get(process)?;
+        let (clock, received_at) = known.get(process)?;
+        if now.saturating_duration_since(*received_at) >= MAX_AGE {
+            return None;
+        }
         let millis = |time: Duration| time.as_millis() as i64;
-        let offset = match time.checked_duration_since(*at) {
+        let offset = match time.checked_duration_since(*received_at) {
             Some(after) => millis(after),
-            None => -1 - millis(at.saturating_duration_since(time)),
+            // `millis` rounds towards zero, which would make a negative offset too late without the -1.
+            None => -1 - millis(received_at.saturating_duration_since(time)),
         };
-        (now.saturating_duration_since(*at) < MAX_AGE).then_some(clock + offset)
+        Some(clock + offset)
     }
 }
 
@@ -64,7 +75,7 @@ mod tests {
     use crate::location::Location;
 
     #[test]
-    fn a_time_is_the_last_known_one_and_what_passes_since_then() {
+    fn a_converted_time_is_the_last_reading_plus_the_time_since_then() {
         let clocks = PrimaryClocks::default();
         let node = |port| NodeId::new(Location::new("10.0.0.1", port).unwrap(), 1);
         let now = Instant::now();
@@ -77,11 +88,11 @@ mod tests {
         assert_eq!(
             clocks.time(&node(3), now, later(5)),
             Some(3_999),
-            "before that"
+            "a time before the reading is rounded down"
         );
         assert!(!clocks.is_needed(&node(1), later(29)) && clocks.is_needed(&node(1), later(30)));
         assert_eq!(clocks.time(&node(1), later(70), later(60)), None);
         clocks.record(node(2), 1, later(61));
-        assert_eq!(clocks.known.lock().len(), 1, "the old one is forgotten");
+        assert_eq!(clocks.known.lock().len(), 1, "the old readings are dropped");
     }
 }

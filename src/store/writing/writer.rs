@@ -1,7 +1,11 @@
-//! `Writer`: takes a client's write to the primary of its key, and repeats that until it has a result.
+//! `Writer`: sends a client's write to the primary of its key, and retries until the write has a result.
 //!
-//! No thread waits for a write here, and no write waits for the primary of another one. Those that need
-//! another attempt are queued for the *retrier*, a thread that runs only while there are any.
+//! Each write has a callback that receives its result. No thread is therefore tied to a write between its
+//! attempts, and a slow primary does not delay the writes for other primaries. Writes that need another
+//! attempt are queued for the *retrier*, a thread that runs only while such writes exist.
+//!
+//! All attempts of a write carry the same id, so that the write is executed at most once. If the deadline
+//! passes without a result, the client is told that the outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +13,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
-use super::forwarder::WriteForwarder;
+use super::forwarder::{SendMode, WriteForwarder};
 use super::primary::Primary;
 use crate::error::Error;
 use crate::location::Location;
 use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
+use crate::rpc::batcher::OnReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::limits::{MAX_VALUE, StoreLimits};
@@ -24,21 +29,25 @@ use crate::store::types::{CALL_TIMEOUT, Mutation};
 use crate::store::versions::Value;
 use crate::sys::{Instant, Mutex, mpsc, thread};
 
-/// What a caller gets for a write.
+/// The result of a write, as its caller receives it.
 pub(crate) type Written = Result<WriteOutcome, StoreError>;
 
-/// A write without a result, and what gets the result. That is called on any thread, and must not block.
-type OpenWrite = (WriteRequest, Box<dyn FnOnce(Written) + Send>);
+/// The callback that receives the result of a write. It may run on any thread and must not block.
+type OnDone = Box<dyn FnOnce(Written) + Send>;
 
-/// Accepts the writes of this node's clients. Shared by threads.
+/// A write that has no result yet, together with its callback.
+type OpenWrite = (WriteRequest, OnDone);
+
+/// Accepts the writes of this node's clients. It is shared between threads.
 pub(crate) struct Writer {
     view: Arc<View>,
     guard: Arc<PartitionGuard>,
     limits: StoreLimits,
     forwarder: WriteForwarder,
-    /// The writes that need another attempt. None while there is no retrier. Held briefly.
-    waiting: Mutex<Option<Vec<OpenWrite>>>,
-    /// Names writes that clients have not named.
+    /// The writes that need another attempt, or None while the retrier is not running. The lock is held only
+    /// to add or take writes.
+    retry_queue: Mutex<Option<Vec<OpenWrite>>>,
+    /// Generates ids for the writes whose clients did not supply an id.
     pub ids: WriteIds,
 }
 
@@ -50,92 +59,127 @@ impl Writer {
         primary: &Arc<Primary>,
         limits: StoreLimits,
     ) -> Arc<Writer> {
-        let (node, own) = (view.node.clone(), view.node.location().clone());
+        let node = view.node.clone();
+        let own_location = view.node.location().clone();
         let on_failed = move |primary: &Location, error: &Error| {
-            debug!("{error}");
-            // A legacy node may have taken the place of the primary.
+            debug!("could not forward writes to their primary: {error}");
+            // An unknown method means that the primary has exited too, and that a legacy node may have
+            // started at its address.
             if error.is_unreachable() || error.is_unknown_method() {
                 node.report_unreachable(primary, error);
             }
         };
-        // An idle thread of the forwarder must not keep the data directory open.
+        // The reference is weak, because an idle thread of the forwarder can outlive the store. A strong
+        // reference would keep the data directory open for that long.
         let primary = Arc::downgrade(primary);
-        let execute = move |process: &NodeId, writes: &[WriteRequest], on_sent: &dyn Fn()| {
-            let primary = (process.location == own).then(|| primary.upgrade())??;
-            on_sent();
-            Some(primary.write_as_primary(process, writes))
-        };
+        let execute_locally =
+            move |process: &NodeId, writes: &[WriteRequest], on_sent: &dyn Fn()| {
+                if process.location != own_location {
+                    return None;
+                }
+                let primary = primary.upgrade()?;
+                on_sent();
+                Some(primary.write_as_primary(process, writes))
+            };
         Arc::new(Writer {
             view: view.clone(),
             guard: guard.clone(),
             limits,
-            forwarder: WriteForwarder::new(peers.primaries.clone(), on_failed, execute),
-            waiting: Mutex::default(),
+            forwarder: WriteForwarder::new(peers.primaries.clone(), on_failed, execute_locally),
+            retry_queue: Mutex::default(),
             ids: WriteIds::default(),
         })
     }
 
-    /// A client's write that starts now.
+    /// Creates the request for a client's write, with a new id and a deadline that is `CALL_TIMEOUT` away.
     pub fn request(&self, mutation: Mutation) -> WriteRequest {
         WriteRequest::new(mutation, self.ids.next(), CALL_TIMEOUT)
     }
 
-    /// Writes `value`, or deletes the key without one. Blocks until it has a result.
+    /// Writes `value` to `key`, or deletes the key if `value` is None. With `if_version`, the write takes
+    /// effect only if the key has that version. Blocks until the write has a result.
     pub fn write(
         self: &Arc<Self>,
         key: &[u8],
         value: Option<&[u8]>,
         if_version: Option<i64>,
     ) -> Written {
-        // Before anything is copied.
+        // The sizes are checked here as well, so that an oversized key or value is not copied first.
         let length = value.map_or(0, <[u8]>::len);
         self.limits.check_sizes(key.len(), length)?;
         let value = value.map(|value| Value::of(key, value));
         let mut request = self.request((key.to_vec(), value));
         request.condition = if_version.map(Condition::Version);
-        self.write_requests(vec![request])?.swap_remove(0)
+        let mut results = self.write_requests(vec![request])?;
+        results.swap_remove(0)
     }
 
-    /// Executes writes. Of several of one key the last one stays: it starts when the others are done,
-    /// because a repeated attempt of theirs could overtake it. Blocks until all have a result.
+    /// Executes several writes, and blocks until all have a result. Returns the results in the order of the
+    /// requests. If a key is written more than once, its last write takes effect last.
     ///
     /// # Errors
-    /// As for [`check_writes`](Writer::check_writes): then none is written.
+    /// Fails if [`check_writes`](Writer::check_writes) fails. In that case nothing is written.
     pub fn write_requests(
         self: &Arc<Self>,
         requests: Vec<WriteRequest>,
     ) -> Result<Vec<Written>, StoreError> {
         self.check_writes(&requests)?;
-        let (mut results, last) = (vec![None; requests.len()], last_of_several(&requests));
-        let all = requests.into_iter().enumerate();
-        let (first, second): (Vec<_>, Vec<_>) = all.partition(|(index, _)| !last.contains(index));
-        for writes in [first, second].into_iter().filter(|it| !it.is_empty()) {
-            let (sender, receiver) = mpsc::channel();
-            let open = writes.into_iter().map(move |(index, request)| {
-                let sender = sender.clone();
-                // The receiver is there until all senders are gone.
-                let on_done = move |result| drop(sender.send((index, result)));
-                (request, Box::new(on_done) as _)
-            });
-            self.send(open.collect(), true);
-            for (index, result) in receiver {
-                results[index] = Some(result);
-            }
+        let mut results = vec![None; requests.len()];
+        // The last write of a repeated key starts only after all other writes have a result. Otherwise the
+        // retry of an earlier write could overtake it, and the key would end up with the wrong value.
+        let deferred_indexes = last_writes_of_repeated_keys(&requests);
+        let (deferred, immediate): (Vec<_>, Vec<_>) = requests
+            .into_iter()
+            .enumerate()
+            .partition(|(index, _)| deferred_indexes.contains(index));
+        self.send_and_wait(immediate, &mut results);
+        self.send_and_wait(deferred, &mut results);
+        // A result is missing only if its callback was dropped without being called. That write may have run.
+        let results = results
+            .into_iter()
+            .map(|result| result.unwrap_or_else(outcome_unknown));
+        Ok(results.collect())
+    }
+
+    /// Starts the writes and blocks until they have ended. Each write comes with the index at which its result
+    /// is stored in `results`.
+    fn send_and_wait(
+        self: &Arc<Self>,
+        requests: Vec<(usize, WriteRequest)>,
+        results: &mut [Option<Written>],
+    ) {
+        if requests.is_empty() {
+            return;
         }
-        let or_late = |result: Option<Written>| result.unwrap_or_else(late);
-        Ok(results.into_iter().map(or_late).collect())
+        let (sender, receiver) = mpsc::channel();
+        let mut writes = Vec::with_capacity(requests.len());
+        for (index, request) in requests {
+            let sender = sender.clone();
+            // Sending cannot fail, because the receiver lives until all senders are dropped.
+            let on_done: OnDone = Box::new(move |result| drop(sender.send((index, result))));
+            writes.push((request, on_done));
+        }
+        // The loop below ends when all senders are dropped, so only the callbacks may keep one.
+        drop(sender);
+        self.send(writes, SendMode::MayBlock);
+        for (index, result) in receiver {
+            results[index] = Some(result);
+        }
     }
 
-    /// Starts a write that was checked. It has a result by its deadline, or at the end of the call that
-    /// is in progress then. Blocks for one call at most.
+    /// Starts a write that has passed [`check_writes`](Writer::check_writes). Blocks for one call at most.
+    ///
+    /// The callback receives the result by the write's deadline. If a call to the primary is in progress at
+    /// the deadline, the callback runs when that call ends.
     pub fn start_write(self: &Arc<Self>, write: OpenWrite) {
-        self.send(vec![write], true);
+        self.send(vec![write], SendMode::MayBlock);
     }
 
-    /// Can these writes be started?
+    /// Checks that this node can accept the writes of one call.
     ///
     /// # Errors
-    /// They are too large, each or together, or this is the smaller side of a split.
+    /// Fails if a key or a value is too large, or if the values are too large in total. Also fails if this
+    /// node may not serve clients, for example on the minority side of a network partition.
     pub fn check_writes<'a>(
         &self,
         requests: impl IntoIterator<Item = &'a WriteRequest>,
@@ -143,21 +187,23 @@ impl Writer {
         self.guard.admit_call()?;
         let mut total = 0;
         for request in requests {
-            let value = request.value.as_ref().map_or(0, |value| value.len());
-            self.limits.check_sizes(request.key.len(), value)?;
-            total += value;
+            let length = request.value.as_ref().map_or(0, |value| value.len());
+            self.limits.check_sizes(request.key.len(), length)?;
+            total += length;
         }
         if total > MAX_VALUE {
             return Err(RefusalKind::OverLimit.because(format!(
-                "the values of this call have {total} bytes; at most {MAX_VALUE} are accepted"
+                "the values in this call have {total} bytes in total, but at most {MAX_VALUE} are accepted; \
+                 send them in several calls"
             )));
         }
         Ok(())
     }
 
-    /// Makes one attempt for each write, at its primary, which may be this node. Blocks for one call if it
-    /// `may_call`.
-    fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, may_call: bool) {
+    /// Sends one attempt of each write to the key's primary, which may be this node. A write whose attempt
+    /// brings no result is queued for the retrier.
+    fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, mode: SendMode) {
+        // The primary is looked up again for every attempt, so that a retry follows a failover.
         let routing = self.view.routing().clone();
         let mut attempts = Vec::with_capacity(writes.len());
         for (mut request, on_done) in writes {
@@ -167,60 +213,93 @@ impl Writer {
             };
             let attempt = request.attempt(SentTo::Primary(primary.clone()));
             let writer = self.clone();
-            let on_reply = move |reply: Option<_>| match reply.and_then(WriteReply::into_result) {
-                Some(result) => on_done(result),
-                None => writer.retry_later((request, on_done)),
-            };
-            attempts.push((attempt, Box::new(on_reply) as _));
+            let on_reply: OnReply<WriteReply> = Box::new(move |reply| {
+                // Without a reply, the write may already have run. Retrying is still safe, because the
+                // primary recognizes the write's id.
+                match reply.and_then(WriteReply::into_result) {
+                    Some(result) => on_done(result),
+                    None => writer.retry_later((request, on_done)),
+                }
+            });
+            attempts.push((attempt, on_reply));
         }
-        self.forwarder.start(attempts, may_call);
+        self.forwarder.start(attempts, mode);
     }
 
-    /// Leaves a write to the retrier, which is started if there is none.
+    /// Queues a write for the retrier, and starts the retrier if it is not running.
     fn retry_later(self: &Arc<Self>, write: OpenWrite) {
-        match &mut *self.waiting.lock() {
-            Some(waiting) => return waiting.push(write),
-            none => *none = Some(vec![write]),
+        let mut queue = self.retry_queue.lock();
+        if let Some(waiting) = queue.as_mut() {
+            waiting.push(write);
+            return;
         }
-        let (writer, thread) = (self.clone(), thread::Builder::new().name("retrier".into()));
-        if thread.spawn(move || writer.retry()).is_err() {
-            let writes = self.waiting.lock().take().into_iter().flatten();
-            writes.for_each(|(_, on_done)| on_done(late()));
+        // Creating the queue marks the retrier as running, so no other thread starts a second retrier.
+        *queue = Some(vec![write]);
+        drop(queue);
+
+        let writer = self.clone();
+        let thread = thread::Builder::new().name("retrier".into());
+        if thread.spawn(move || writer.run_retrier()).is_err() {
+            // Without a retrier the queued writes would never get a result, so they all end here.
+            let writes = self.retry_queue.lock().take().unwrap_or_default();
+            for (_, on_done) in writes {
+                on_done(outcome_unknown());
+            }
         }
     }
 
-    /// The retrier: makes further attempts until no write is left that needs one.
-    fn retry(self: &Arc<Self>) {
+    /// Runs the retrier, which resends the queued writes until it finds the queue empty.
+    fn run_retrier(self: &Arc<Self>) {
         loop {
             self.view.pause();
-            let mut writes = match &mut *self.waiting.lock() {
-                Some(waiting) if !waiting.is_empty() => std::mem::take(waiting),
-                idle => {
-                    *idle = None;
-                    return;
-                }
+            let Some(mut writes) = self.take_retries() else {
+                return;
             };
-            let (now, is_stopped) = (Instant::now(), self.view.is_stopped());
-            let over = writes.extract_if(.., |(request, _)| now >= request.deadline || is_stopped);
-            over.for_each(|(_, on_done)| on_done(late()));
+            let now = Instant::now();
+            let is_stopped = self.view.is_stopped();
+            // An earlier attempt may have run, so a write that is out of time cannot be reported as failed.
+            let overdue =
+                writes.extract_if(.., |(request, _)| now >= request.deadline || is_stopped);
+            for (_, on_done) in overdue {
+                on_done(outcome_unknown());
+            }
             self.view.retries.fetch_add(writes.len() as u64, Relaxed);
-            self.send(writes, false);
+            // There is only one retrier. If it made a call itself, one slow primary would delay the retries
+            // for all other primaries.
+            self.send(writes, SendMode::Background);
         }
     }
-}
 
-/// The indexes of the last writes of those keys that have several.
-fn last_of_several(requests: &[WriteRequest]) -> BTreeSet<usize> {
-    let mut by_key = BTreeMap::new();
-    for (index, request) in requests.iter().enumerate() {
-        let entry = by_key.entry(&request.key);
-        entry.and_modify(|last| *last = Some(index)).or_insert(None);
+    /// Takes all writes from the retry queue. If the queue is empty, marks the retrier as stopped and returns
+    /// None.
+    fn take_retries(&self) -> Option<Vec<OpenWrite>> {
+        let mut queue = self.retry_queue.lock();
+        if let Some(waiting) = queue.as_mut()
+            && !waiting.is_empty()
+        {
+            return Some(std::mem::take(waiting));
+        }
+        // The lock is still held, so no write can be queued for a retrier that is about to exit.
+        *queue = None;
+        None
     }
-    by_key.into_values().flatten().collect()
 }
 
-/// The result of a write that has got none in time.
-fn late() -> Written {
+/// Returns the index of the last request of each key that occurs more than once in `requests`.
+fn last_writes_of_repeated_keys(requests: &[WriteRequest]) -> BTreeSet<usize> {
+    let mut seen = BTreeSet::new();
+    let mut last_by_key = BTreeMap::new();
+    for (index, request) in requests.iter().enumerate() {
+        let is_first = seen.insert(&request.key);
+        if !is_first {
+            last_by_key.insert(&request.key, index);
+        }
+    }
+    last_by_key.into_values().collect()
+}
+
+/// Returns the error for a write that got no result in time, and that may or may not have taken effect.
+fn outcome_unknown() -> Written {
     Err(RefusalKind::OutcomeUnknown.because(format!(
         "the replicas of the key {NOT_IN_TIME}; the write {MAY_HAVE_TAKEN_EFFECT}"
     )))
