@@ -50,7 +50,7 @@ impl Expiry {
             return Ok(None);
         }
         let (table, now) = (&self.storage.table, self.view.node.time());
-        // Only the keys are needed, so each expired row is selected with zero bytes of its value.
+        // Only the keys are used, so an expired row counts as zero bytes towards the page's size limit.
         let select = |row: &Row<'_>| row.expires_at().filter(|time| *time <= now).map(|_| 0);
         let page = table.page_by(cursor, PAGE, STRIPES, |_| true, select);
         // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
