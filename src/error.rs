@@ -10,14 +10,17 @@ use crate::location::{BadLocation, Location};
 use crate::plural::counted;
 use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 
-/// The start of the message of every TLS failure. [`Error::of_call`] recognizes them by it.
+/// The prefix of every TLS failure message. [`Error::of_call`] recognizes TLS failures by this prefix.
 pub(crate) const TLS_MARK: &str = "TLS";
 
-/// Why a call or the start of a node failed. The state of the node that reports it is
-/// unchanged.
+/// The reason why a call failed, or why a node could not start or continue.
+///
+/// A write that returns an error may still have taken effect. Check
+/// [`may_have_taken_effect`](Error::may_have_taken_effect) before you repeat a write that must not be
+/// applied twice.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The text is not a location. Nothing was sent.
+    /// The text cannot be parsed as a location. Nothing was sent.
     #[error("{0}")]
     BadLocation(#[from] BadLocation),
     /// The location's host name does not resolve. Nothing was sent.
@@ -26,58 +29,63 @@ pub enum Error {
         address = .0.address()
     )]
     Unresolved(Location, #[source] io::Error),
-    /// No process listens at the port, or a firewall rejects the connection. Nothing was sent.
+    /// The connection was refused, because no process listens on the port or a firewall rejected it. Nothing
+    /// was sent. A node that refuses a call is reported as [`Remote`](Error::Remote) instead.
     #[error("nothing listens at {0}: {1}; is a node running there, at that port?")]
     Refused(Location, #[source] io::Error),
-    /// There is no route to the host, or no connection in time. Nothing was sent.
-    #[error("no connection to {0}: {1}; is the host up, and the address right?")]
+    /// There is no route to the host, or connecting timed out. Nothing was sent.
+    #[error("cannot connect to {0}: {1}; check that the host is up and the address is correct")]
     Unreachable(Location, #[source] io::Error),
-    /// One side rejects the other's certificate or has none, or only one side uses TLS. The peer
-    /// did nothing.
-    #[error("no trust between {0} and this program: {why}", why = message(.1))]
+    /// One side rejected the other's certificate or has no certificate, or only one side uses TLS. The peer
+    /// did not execute the call.
+    #[error("cannot establish a trusted TLS connection to {0}: {why}", why = message(.1))]
     Tls(Location, #[source] thrift::Error),
-    /// No reply in time. The peer may have executed the call.
+    /// The reply did not arrive in time. The peer may have executed the call.
     #[error("no reply from {0} in time: {why}", why = message(.1))]
     Timeout(Location, #[source] thrift::Error),
-    /// The connection ended before the reply, or the reply is not Thrift. The peer may have
-    /// executed the call.
+    /// The connection closed before the reply arrived, or the reply is not valid Thrift. The peer may have
+    /// executed the call. The store clients also return this variant when they cannot connect to retry a
+    /// write whose earlier attempt got no reply.
     #[error("the connection to {0} was lost: {why}", why = message(.1))]
     ConnectionLost(Location, #[source] thrift::Error),
-    /// The peer replied with an exception. [`refusal_kind`](Error::refusal_kind) tells why, and
-    /// [`may_have_taken_effect`](Error::may_have_taken_effect) tells whether a write is safe to repeat.
+    /// The peer replied with an exception. [`refusal_kind`](Error::refusal_kind) returns the cause, and
+    /// [`may_have_taken_effect`](Error::may_have_taken_effect) reports whether a write may have been applied.
     #[error("{0} replied: {why}", why = message(.1))]
     Remote(Location, #[source] thrift::Error),
-    /// A node cannot listen at this location.
+    /// The node cannot listen on this address and port.
     #[error("{}", bind_message(.0, .1))]
     Bind(Location, #[source] io::Error),
-    /// The peer belongs to another network. No state was exchanged.
-    #[error("{peer} belongs to a network of {found}, not of {expected}: name another peer with -h")]
+    /// The peer belongs to a different cluster. No state was exchanged with it.
+    #[error(
+        "{peer} belongs to the cluster {found}, not to {expected}; choose another peer with -h"
+    )]
     WrongNetwork {
-        /// The peer.
+        /// The peer that was called.
         peer: Location,
-        /// Its service type, or the name of its network.
+        /// The peer's service type, or the name of its cluster.
         found: String,
-        /// The expected one.
+        /// The service type or cluster name that was expected.
         expected: String,
     },
-    /// No peer was found, or none accepts this node. The text says where and why.
+    /// No peer was found, or no peer accepted this node. The text says which peers were tried and why they
+    /// failed.
     #[error("{0}")]
     NoPeer(String),
-    /// The call was made, and its result could not be written.
-    #[error("the answer could not be written: {0}")]
+    /// The call was executed, but its result could not be written to the output.
+    #[error("the output could not be written: {0}")]
     Output(#[source] io::Error),
-    /// This host or process lacks a resource, for example a file descriptor or a thread. No peer is
-    /// involved.
-    #[error("this host or process cannot go on: {0}")]
+    /// A local operation failed, for example because this process ran out of file descriptors or threads.
+    /// No peer is involved.
+    #[error("cannot continue because of an error on this host: {0}")]
     Io(#[source] io::Error),
-    /// The last node of ours could not hand over this number of keys to legacy nodes. They are lost.
+    /// The last non-legacy node left the cluster, but could not hand this many keys over to the legacy nodes.
+    /// These keys are lost.
     #[error(
-        "not handed over and lost: {}, which the nodes of the original that are to own them did not \
-         take", counted(*.0, "key")
+        "lost {} that could not be handed over to the remaining legacy nodes", counted(*.0, "key")
     )]
     NotHandedOver(usize),
-    /// A data directory cannot be used, or the node cannot go on without it. The text says which and
-    /// why.
+    /// A data directory cannot be opened, or has failed so that the node cannot continue. The text names the
+    /// directory and the reason.
     #[error("{0}")]
     Data(String),
     /// An argument or a combination of options is invalid, or exceeds a limit. Nothing was done.
@@ -86,7 +94,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Classifies why there is no connection to `location`.
+    /// Classifies a failure to connect to `location`.
     pub(crate) fn of_connect(location: &Location, failure: io::Error) -> Error {
         use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
         use io::ErrorKind::{TimedOut, WouldBlock};
@@ -99,13 +107,13 @@ impl Error {
         }
     }
 
-    /// Classifies why the handshake with `location` failed.
+    /// Classifies a failure of the TLS handshake with `location`.
     pub(crate) fn of_handshake(location: &Location, failure: io::Error) -> Error {
         match failure.kind() {
             io::ErrorKind::InvalidData => Error::Tls(location.clone(), failure.into()),
             io::ErrorKind::UnexpectedEof => {
-                let closed = "TLS: the peer closed the connection during the handshake: it has no \
-                    TLS, or has just ended";
+                let closed = "TLS: the peer closed the connection during the handshake; it may be \
+                    running without TLS, or it may have just exited";
                 let closed = io::Error::new(failure.kind(), closed);
                 Error::Tls(location.clone(), closed.into())
             }
@@ -113,14 +121,14 @@ impl Error {
         }
     }
 
-    /// Classifies the failure of a call that had a connection to `location`.
+    /// Classifies a failure that occurred after the connection to `location` was established.
     pub(crate) fn of_call(location: &Location, error: thrift::Error) -> Error {
         let location = location.clone();
         match &error {
             thrift::Error::Transport(e) if e.kind == TransportErrorKind::TimedOut => {
                 Error::Timeout(location, error)
             }
-            // A peer's rejection of a certificate arrives instead of the first reply.
+            // If the peer rejects our certificate, its alert arrives in place of the first reply.
             thrift::Error::Transport(e) if e.message.starts_with(TLS_MARK) => {
                 Error::Tls(location, error)
             }
@@ -153,7 +161,7 @@ impl Error {
         }
     }
 
-    /// Returns the kind of the refusal, if a store node refused the call.
+    /// Returns the kind of the refusal if a store node refused the call, and `None` for any other error.
     pub fn refusal_kind(&self) -> Option<RefusalKind> {
         let Error::Remote(_, thrift::Error::User(exception)) = self else {
             return None;
@@ -163,11 +171,19 @@ impl Error {
         Some(RefusalKind::from_wire(refused.kind, reason))
     }
 
-    /// Returns true if the failed call may have taken effect all the same, so that repeating a write could
-    /// apply it twice. If it returns false, the write has not taken effect and never will.
+    /// Returns true if the failed call may still have taken effect, so that repeating a write could apply it
+    /// twice. If it returns false, the write has not taken effect and never will.
     ///
-    /// A call that writes several keys is not atomic. Its error describes one write that failed, and the
-    /// other writes may have taken effect whatever this returns.
+    /// It returns true for these errors:
+    ///
+    /// * [`Timeout`](Error::Timeout), [`ConnectionLost`](Error::ConnectionLost) and
+    ///   [`Output`](Error::Output).
+    /// * [`Remote`](Error::Remote) with the refusal kind [`RefusalKind::OutcomeUnknown`].
+    /// * [`Remote`](Error::Remote) with an exception that is not a refusal, unless the exception says that
+    ///   the peer does not know the method.
+    ///
+    /// A call that writes several keys is not atomic. Its error describes only one failed write, so the other
+    /// writes may have taken effect even if this method returns false.
     pub fn may_have_taken_effect(&self) -> bool {
         match self {
             Error::Timeout(..) | Error::ConnectionLost(..) | Error::Output(_) => true,
@@ -191,30 +207,33 @@ impl Error {
         }
     }
 
-    /// Is the method unknown to the peer, as additions are to a legacy node?
+    /// Returns true if the peer does not know the method. Legacy nodes know only the methods of 2009.
     pub fn is_unknown_method(&self) -> bool {
         matches!(self, Error::Remote(_, thrift::Error::Application(e))
             if e.kind == ApplicationErrorKind::UnknownMethod)
     }
 
-    /// Did the peer refuse the call by an exception of the interface?
+    /// Returns true if the peer replied with an exception that the Thrift interface declares. This includes
+    /// a write with an unknown outcome, so use [`may_have_taken_effect`](Error::may_have_taken_effect) to
+    /// decide whether a write is safe to repeat.
     pub fn is_refused(&self) -> bool {
         matches!(self, Error::Remote(_, thrift::Error::User(_)))
     }
 
-    /// Was the connection refused? The peer's host does so if no process listens there, and so does a
-    /// firewall that rejects packets: it is no proof that the process has ended.
+    /// Returns true if the connection was refused. A host refuses connections when no process listens on the
+    /// port. A firewall can refuse them too, so this does not prove that the peer has exited.
     pub fn refuses_connections(&self) -> bool {
         matches!(self, Error::Refused(_, e) if e.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// The former name of [`refuses_connections`](Error::refuses_connections).
-    #[deprecated = "a refused connection does not prove that the process has ended"]
+    #[deprecated = "a refused connection does not prove that the process has exited"]
     pub fn has_ended(&self) -> bool {
         self.refuses_connections()
     }
 
-    /// Was there no reply? The peer may be down or unknown by its name, or may have executed the call.
+    /// Returns true if no reply was received, for example because the peer is down or its name does not
+    /// resolve. The peer may still have executed the call.
     pub fn is_unreachable(&self) -> bool {
         matches!(
             self,
@@ -228,13 +247,13 @@ impl Error {
     }
 }
 
-/// The message of a Thrift error, which its own `Display` hides.
+/// Returns the message of a Thrift error. The error's own `Display` omits the message.
 pub(crate) fn message(error: &thrift::Error) -> String {
     match error {
         thrift::Error::Transport(e) => e.message.clone(),
         thrift::Error::Protocol(e) => e.message.clone(),
         thrift::Error::Application(e) => e.message.clone(),
-        // The generated `Display` of an exception has its name, but not its reason.
+        // The generated `Display` of an exception prints its name, but not its reason.
         thrift::Error::User(e) => match e.downcast_ref::<Refused>() {
             Some(refused) => refused.reason.clone().unwrap_or_default(),
             None => e.to_string(),
@@ -242,8 +261,8 @@ pub(crate) fn message(error: &thrift::Error) -> String {
     }
 }
 
-/// Does this process or host lack what a connection takes? Any other error of the system is about the
-/// way to the peer.
+/// Returns true if connecting failed because this process or host ran out of a resource. Any other system
+/// error concerns the route to the peer.
 fn is_local(failure: &io::Error) -> bool {
     use Errno::{EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM};
     let errno = failure.raw_os_error().map(Errno::from_raw);
@@ -253,8 +272,8 @@ fn is_local(failure: &io::Error) -> bool {
 fn bind_message(at: &Location, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            format!("the address {at} is in use already: choose another port")
+            format!("the address {at} is in use; choose another port")
         }
-        _ => format!("cannot listen at {at}: {error}"),
+        _ => format!("cannot listen on {at}: {error}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Writes by way of any node, which brings them to their primaries.
+//! Sends writes through an arbitrary node, which forwards them to their primaries.
 
 use std::cell::Cell;
 
@@ -14,21 +14,24 @@ use crate::store::wire::from_request;
 use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::Instant;
 
-/// Stands for the process that is at a location, whatever its generation.
+/// A placeholder generation for whichever process currently runs at a location.
 const ANY_GENERATION: i64 = 0;
 
-/// A connection to any node. A write tells its start and its deadline by the node's clock, which starts
-/// with the node's process. So the clock belongs to the connection: the next one may lead to another process,
-/// to which an old write would seem new.
+/// A connection to a node, together with an estimate of that node's clock.
+///
+/// A write carries its start time and deadline on the node's clock, which starts at zero with each process.
+/// The estimate is therefore tied to the connection. A new connection may reach a restarted process, and with
+/// the old estimate that process would mistake an old write for a new one.
 pub(super) type NodeConnection = (Client, PrimaryClocks);
 
-/// A pool of such connections.
+/// Creates a pool of [`NodeConnection`]s.
 pub(super) fn pool(dialer: Dialer, timeouts: Timeouts) -> Pool<NodeConnection> {
     let connection = |input, output| (Client::new(input, output), PrimaryClocks::default());
     Pool::new(dialer, connection, timeouts)
 }
 
-/// Makes one attempt for each of these writes, and sets `was_sent`. If that was set, they are retries.
+/// Makes one attempt at each write, and sets `was_sent`. If `was_sent` was already set, the writes are marked
+/// as retries.
 pub(super) fn write(
     pool: &Pool<NodeConnection>,
     location: &Location,
@@ -65,7 +68,7 @@ fn send(
     let node = ask_clock(connection, location)?;
     let (client, clock) = connection;
     let (now, was_sent) = (Instant::now(), was_sent.replace(true));
-    // What is known now is not too old. Otherwise the write would come too late.
+    // `ask_clock` has just made sure that the estimate is fresh. Without one, time 0 makes the write expire.
     let time = |time| clock.time(&node, time, now).unwrap_or(0);
     let write = |request: &WriteRequest| Write {
         is_retry: Some(request.is_retry || was_sent),
@@ -75,7 +78,7 @@ fn send(
     Ok(results.into_iter().map(WriteReply::from).collect())
 }
 
-/// Asks the node for its clock, unless that is known. Returns by which name `clock` has it.
+/// Fetches the node's clock unless a recent estimate exists. Returns the id under which `clock` stores it.
 fn ask_clock((client, clock): &mut NodeConnection, location: &Location) -> thrift::Result<NodeId> {
     let node = NodeId::new(location.clone(), ANY_GENERATION);
     if clock.is_needed(&node, Instant::now()) {

@@ -1,5 +1,23 @@
-//! Clients of a store. [`RingClient`] is the one to take: it has every operation, and calls the primary
-//! of each key. [`StoreClient`] calls one node, which may be a legacy node.
+//! Clients for the key-value store.
+//!
+//! Most applications should use [`RingClient`], which supports every operation and sends each call directly
+//! to the key's primary. [`StoreClient`] sends all calls through one node, and also works with legacy nodes
+//! (nodes that run the Python program of 2009).
+//!
+//! # Failed writes
+//!
+//! A write that returns an error may still have taken effect. This is possible after these errors:
+//!
+//! * [`Error::Timeout`] and [`Error::ConnectionLost`].
+//! * [`Error::Remote`] with the refusal kind [`RefusalKind::OutcomeUnknown`].
+//! * [`Error::Remote`] without a refusal kind, unless the node does not know the method.
+//!
+//! After any other error, the write has not taken effect and never will. [`Error::may_have_taken_effect`]
+//! makes this distinction for you. If it returns true, read the key before you repeat a write that must not
+//! be applied twice.
+//!
+//! [`RingClient::write_many`] is not atomic, and its error describes only one failed write. The other writes
+//! may have taken effect even if `may_have_taken_effect` returns false.
 
 mod by_node;
 pub mod ring;
@@ -29,40 +47,42 @@ use crate::sys::{Instant, thread};
 pub use self::ring::RingClient;
 pub use self::values::{Conditional, Versioned};
 
-/// Longer than a node retries before it refuses, so that the client receives the reason.
+/// The reply timeout is longer than a node's own retries, so that the client receives the node's refusal.
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 12_000);
 
-/// How long a put to a legacy node may take until its value can be read.
+/// How long to wait for a value to become readable after it was put to a legacy node.
 const LEGACY_PUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between two reads of a value that was put to a legacy node.
 const LEGACY_PUT_PAUSE: Duration = Duration::from_millis(10);
 
-/// A client that calls one node of a store. The node forwards each call to the primary of its
-/// key. If it cannot be reached, the client calls the next node of its list from then on.
+/// A client that sends all calls to one node, which forwards each call to the key's primary. If that node
+/// cannot be reached, the client switches to the next node in its list.
 ///
-/// For one thread. Every method blocks for some seconds at most at each node. A legacy node is
-/// called by the original's methods.
+/// A `StoreClient` cannot be shared between threads. Every method blocks, for a limited number of seconds
+/// per node. If the node is a legacy node, the client falls back to the methods of 2009.
+///
+/// A write that fails may still have taken effect: see [failed writes](crate::client#failed-writes).
 pub struct StoreClient {
-    /// At least one.
+    /// The nodes to try, in order. Never empty.
     nodes: Vec<Location>,
-    /// The index of the one that is called.
+    /// The index of the node that currently receives the calls.
     called: Cell<usize>,
     dialer: Dialer,
     pool: Pool<by_node::NodeConnection>,
     ids: WriteIds,
-    /// The nodes do not know the acknowledged methods.
+    /// True once a node has replied that it does not know the methods added since 2009.
     is_legacy: Cell<bool>,
 }
 
 impl StoreClient {
-    /// A client that calls `node` and no other, without TLS. Makes no call yet.
+    /// Creates a client that calls only `node`, without TLS. It does not connect until the first call.
     pub fn new(node: Location) -> StoreClient {
         StoreClient::of(Dialer::default(), vec![node])
     }
 
-    /// A client that calls the first of `nodes`, of which there is at least one. Connects by
-    /// `dialer`, which may have an identity. Makes no call yet.
+    /// Creates a client that starts with the first of `nodes`, which must not be empty. The client makes its
+    /// connections with `dialer`, which may hold a TLS identity. It does not connect until the first call.
     pub fn of(dialer: Dialer, nodes: Vec<Location>) -> StoreClient {
         StoreClient {
             nodes,
@@ -74,19 +94,19 @@ impl StoreClient {
         }
     }
 
-    /// The value of `key`, if there is one. A legacy node does not distinguish an empty value
-    /// from none.
+    /// Returns the value of `key`, or `None` if it has no value. A legacy node cannot tell an empty value
+    /// from a missing one, so both are returned as `None`.
     ///
     /// # Errors
-    /// The peer cannot be called, or refuses.
+    /// Fails if no node can be reached, or if the node refuses the read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.read(key)?.value)
     }
 
-    /// The value of `key` with its version, on which a write can depend.
+    /// Returns the value of `key` together with its version, which can be passed to a conditional write.
     ///
     /// # Errors
-    /// As for [`get`](StoreClient::get).
+    /// Fails in the same cases as [`get`](StoreClient::get).
     pub fn read(&self, key: &[u8]) -> Result<Versioned, Error> {
         self.or_legacy(
             || {
@@ -105,11 +125,15 @@ impl StoreClient {
         )
     }
 
-    /// Writes `value` for `key`. Returns when all owners have it.
+    /// Sets `key` to `value`. Returns once all replicas have the value.
     ///
     /// # Errors
-    /// The peer cannot be called, or refuses; a legacy peer does not return the value in time;
-    /// the value is larger than the maximum.
+    /// Fails if the key or value is too large, if no node can be reached, if the node refuses the write, or
+    /// if the value does not become readable on a legacy node in time.
+    ///
+    /// The write may still have taken effect after [`Error::Timeout`], after [`Error::ConnectionLost`], and
+    /// after an [`Error::Remote`] that is not a definite refusal. [`Error::may_have_taken_effect`] returns
+    /// true in these cases.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         check_size(key, Some(value))?;
         self.or_legacy(
@@ -125,27 +149,32 @@ impl StoreClient {
     /// Deletes `key`. Returns whether it had a value.
     ///
     /// # Errors
-    /// The peer cannot be called, refuses, or is a legacy node, which cannot delete.
+    /// Fails in the same cases as [`put`](StoreClient::put), and if the node is a legacy node, which cannot
+    /// delete keys. Check [`Error::may_have_taken_effect`] to learn whether the key may have been deleted.
     pub fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         Ok(self.write(key, None, None)?.existed)
     }
 
-    /// Writes `value` for `key` if that has this version; 0: if it has no value. An attempt after a
-    /// broken connection is not made twice, and finds what became of the first one.
+    /// Sets `key` to `value` only if the key currently has `version`. Pass 0 to require that the key has no
+    /// value. If the client retries after a broken connection, the store returns the result of the first
+    /// attempt instead of applying the write twice.
     ///
     /// # Errors
-    /// As for [`put`](StoreClient::put): then it may have been written. There are legacy nodes.
+    /// Fails in the same cases as [`put`](StoreClient::put), and if the cluster has legacy nodes. Check
+    /// [`Error::may_have_taken_effect`] to learn whether the value may have been written. A version mismatch
+    /// is not an error: it is returned as [`Conditional::Differs`].
     pub fn put_if(&self, key: &[u8], value: &[u8], version: i64) -> Result<Conditional, Error> {
         check_size(key, Some(value))?;
         let written = self.write(key, Some(value.into()), Some(version));
         written.map(Into::into)
     }
 
-    /// Writes `value` for `key`, which is deleted after `ttl`. With a version, only if the key has
-    /// that; 0: if it has no value.
+    /// Sets `key` to a value that expires after `ttl`. If `if_version` is given, the write is conditional, as
+    /// in [`put_if`](StoreClient::put_if).
     ///
     /// # Errors
-    /// As for [`put_if`](StoreClient::put_if).
+    /// Fails in the same cases as [`put_if`](StoreClient::put_if). Check [`Error::may_have_taken_effect`] to
+    /// learn whether the value may have been written.
     pub fn put_expiring(
         &self,
         key: &[u8],
@@ -158,22 +187,25 @@ impl StoreClient {
         self.write(key, Some(value), if_version).map(Into::into)
     }
 
-    /// Deletes `key` if it has this version.
+    /// Deletes `key` only if it currently has `version`.
     ///
     /// # Errors
-    /// As for [`put_if`](StoreClient::put_if).
+    /// Fails in the same cases as [`put_if`](StoreClient::put_if). Check [`Error::may_have_taken_effect`] to
+    /// learn whether the key may have been deleted.
     pub fn delete_if(&self, key: &[u8], version: i64) -> Result<Conditional, Error> {
         self.write(key, None, Some(version)).map(Into::into)
     }
 
-    /// The next keys of the store with that prefix, in the order of their bytes, from `cursor` on: at
-    /// most `limit`, 65,536 or 4 MiB of them. The first page has an empty cursor, any other that of
-    /// the page before. A key that has a value all the while is in exactly one page. The node walks
-    /// through all keys of the store: ask for large pages.
+    /// Returns one page of the keys that start with `prefix`, in byte order. A page holds at most `limit`
+    /// keys, and never more than 65,536 keys or 4 MiB. Pass an empty `cursor` for the first page, and the
+    /// cursor of the previous page after that.
+    ///
+    /// A key that has a value during the whole listing appears in exactly one page. Each call scans all keys
+    /// in the store, so ask for large pages.
     ///
     /// # Errors
-    /// The peer cannot be called, or refuses: a member does not answer, or keys may be on the other
-    /// side of a split.
+    /// Fails if no node can be reached, or if the node refuses the call. A node refuses if a member does not
+    /// reply, or if some keys may be on the other side of a network partition.
     pub fn list(&self, prefix: &[u8], cursor: &[u8], limit: usize) -> Result<KeyPage, Error> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
         self.at_any(|node| {
@@ -183,14 +215,14 @@ impl StoreClient {
         })
     }
 
-    /// Writes by a name, so that an attempt after a broken connection does not write twice.
+    /// Sends a write with a unique id, so that a retry after a broken connection is not applied twice.
     fn write(
         &self,
         key: &[u8],
         value: Option<Value>,
         if_version: Option<i64>,
     ) -> Result<WriteOutcome, Error> {
-        // With several nodes, some is left for another one.
+        // With several nodes, the deadline is later, which leaves time to try another node after a timeout.
         let time = match self.nodes.len() {
             1 => TIMEOUTS.reply,
             _ => CLIENT_TIMEOUT,
@@ -208,21 +240,23 @@ impl StoreClient {
         result.map_err(|error| Error::Remote(self.node().clone(), error.into()))
     }
 
-    /// The owner of `key` on the ring.
+    /// Returns the node that owns `key` on the hash ring.
     ///
     /// # Errors
-    /// The peer cannot be called, or its ring is empty.
+    /// Fails if no node can be reached, or if the node's ring is empty.
     pub fn owner(&self, key: &[u8]) -> Result<Location, Error> {
         let owner = self.call(|client| client.get_node(key.to_vec()))?;
         Ok(Location::try_from(&owner)?)
     }
 
-    /// Reads `key` until it has `value`. A put to a legacy node is not acknowledged.
+    /// Polls `key` until it has `value`. This is needed because legacy nodes do not acknowledge a put.
     fn wait_for(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let deadline = Instant::now() + LEGACY_PUT_TIMEOUT;
         while self.call(|client| client.get(key.to_vec()))? != value {
             if Instant::now() > deadline {
-                let late = format!("the value cannot be read after {LEGACY_PUT_TIMEOUT:?}");
+                let late = format!(
+                    "the value was sent, but still cannot be read back after {LEGACY_PUT_TIMEOUT:?}"
+                );
                 return Err(Error::Remote(self.node().clone(), late.into()));
             }
             thread::sleep(LEGACY_PUT_PAUSE);
@@ -230,16 +264,16 @@ impl StoreClient {
         Ok(())
     }
 
-    /// The node that is called.
+    /// Returns the node that currently receives the calls.
     fn node(&self) -> &Location {
         &self.nodes[self.called.get()]
     }
 
-    /// Calls the node or, as long as none can be reached, each of the next ones.
+    /// Calls the current node. If that node is unreachable, tries each of the other nodes in turn.
     fn at_any<T>(&self, call: impl Fn(&Location) -> Result<T, Error>) -> Result<T, Error> {
         for _ in 1..self.nodes.len() {
             match call(self.node()) {
-                Err(e) if e.is_unreachable() => debug!("{e}: calling another node"),
+                Err(e) if e.is_unreachable() => debug!("trying another node: {e}"),
                 result => return result,
             }
             self.called.set((self.called.get() + 1) % self.nodes.len());
@@ -247,13 +281,13 @@ impl StoreClient {
         call(self.node())
     }
 
-    /// Connects, calls and closes: a legacy node serves one connection at a time.
+    /// Makes a call on a new connection and closes it, because a legacy node serves one connection at a time.
     fn call<T>(&self, body: impl Fn(&mut Client) -> thrift::Result<T>) -> Result<T, Error> {
         let (dialer, new) = (&self.dialer, StoreSyncClient::new);
         self.at_any(|node| dialer.call_with_timeouts(TIMEOUTS, new, node, &body))
     }
 
-    /// Calls by `acknowledged`, or by `legacy` if the node does not know that method.
+    /// Runs `acknowledged`, and falls back to `legacy` if the node does not know the method that it calls.
     fn or_legacy<T>(
         &self,
         acknowledged: impl FnOnce() -> Result<T, Error>,

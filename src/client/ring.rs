@@ -1,11 +1,11 @@
-//! `RingClient`: calls the primary of each key directly, so that no node forwards the call.
+//! `RingClient`: a client that sends each call directly to the key's primary, which saves a forwarding hop.
 //!
-//! It fetches the members of the network from any node, places keys on them as the nodes do,
-//! and refreshes the members every second. A call whose primary is unknown or unreachable goes
-//! to another node, which forwards it. So the client depends on no node in particular.
+//! The client fetches the cluster's members from any node, computes the same key placement as the nodes, and
+//! refreshes the members every second. If a key's primary is unknown or unreachable, the call goes to another
+//! node, which forwards it. The client therefore does not depend on any particular node.
 //!
-//! The keys of one call go to each primary in few messages. The keys of different threads are
-//! batched too ([`Batcher`]): share one client between threads instead of connecting several.
+//! The keys of a multi-key call are grouped into a few messages per primary. Concurrent calls from different
+//! threads are batched too ([`Batcher`]), so share one client between threads instead of creating several.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -35,13 +35,15 @@ use crate::sys::{Instant, Mutex};
 
 pub use super::values::Mutation;
 
-/// The most bytes of keys in a page of a listing.
+/// The maximum total size of the keys in one page of a listing, in bytes.
 const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;
 
-/// A client of a store of many nodes. Shared by threads.
+/// A client that sends each call directly to the key's primary. It can be shared between threads.
 ///
-/// Every method blocks: for a few seconds while nodes fail, for fifteen if no node can be
-/// reached.
+/// Every method blocks. A call can take a few seconds during a failover, and gives up after 15 seconds if no
+/// node can be reached.
+///
+/// A write that fails may still have taken effect: see [failed writes](crate::client#failed-writes).
 pub struct RingClient {
     router: Arc<Router>,
     reads: Batcher<Vec<u8>, ReadResult>,
@@ -50,18 +52,19 @@ pub struct RingClient {
 }
 
 impl RingClient {
-    /// A client of the network of `peer`, without TLS. Fetches the members.
+    /// Connects to the cluster that `peer` belongs to, without TLS, and fetches its members.
     ///
     /// # Errors
-    /// The peer cannot be called, or is a legacy node.
+    /// Fails if the peer cannot be reached, refuses the call, or is a legacy node.
     pub fn connect(peer: &Location) -> Result<RingClient, Error> {
         RingClient::of(Dialer::default(), peer)
     }
 
-    /// A client that connects by `dialer`, which may have an identity. Fetches the members.
+    /// Like [`connect`](RingClient::connect), but makes connections with `dialer`, which may hold a TLS
+    /// identity.
     ///
     /// # Errors
-    /// As for [`connect`](RingClient::connect).
+    /// Fails in the same cases as [`connect`](RingClient::connect).
     pub fn of(dialer: Dialer, peer: &Location) -> Result<RingClient, Error> {
         let router = Arc::new(Router::connect(dialer.clone(), peer)?);
         let failed = router.clone();
@@ -75,18 +78,18 @@ impl RingClient {
         })
     }
 
-    /// The value of `key`, if there is one.
+    /// Returns the value of `key`, or `None` if it has no value.
     ///
     /// # Errors
-    /// A node refuses, or none can be reached; the key is larger than the maximum.
+    /// Fails if the key is too large, if no node can be reached, or if a node refuses the read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.read(key)?.value)
     }
 
-    /// The value of `key` with its version, on which a write can depend.
+    /// Returns the value of `key` together with its version, which can be passed to a conditional write.
     ///
     /// # Errors
-    /// As for [`get`](RingClient::get).
+    /// Fails in the same cases as [`get`](RingClient::get).
     pub fn read(&self, key: &[u8]) -> Result<Versioned, Error> {
         check_size(key, None)?;
         if let Some(primary) = self.router.primary(Key::new(key), Access::Read) {
@@ -99,37 +102,45 @@ impl RingClient {
         Ok(self.read_many(&[key])?.swap_remove(0))
     }
 
-    /// Writes `value` for `key`. Returns when all owners have it.
+    /// Sets `key` to `value`. Returns once all replicas have the value.
     ///
     /// # Errors
-    /// A node refuses, or none can be reached: the write may have taken effect. The key or the
-    /// value is larger than the maximum.
+    /// Fails if the key or value is too large, if no node can be reached, or if a node refuses the write.
+    ///
+    /// The write may still have taken effect after [`Error::Timeout`], after [`Error::ConnectionLost`], and
+    /// after an [`Error::Remote`] that is not a definite refusal. [`Error::may_have_taken_effect`] returns
+    /// true in these cases.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         self.write(key, Some(value.into()), None).map(drop)
     }
 
-    /// [`put`](RingClient::put) of a value that is deleted after `ttl`.
+    /// Sets `key` to a value that expires after `ttl`.
     ///
     /// # Errors
-    /// As for [`put`](RingClient::put); there are legacy nodes.
+    /// Fails in the same cases as [`put`](RingClient::put), and if the cluster has legacy nodes. Check
+    /// [`Error::may_have_taken_effect`] to learn whether the value may have been written.
     pub fn put_expiring(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<(), Error> {
         let value = Value::from(value).expiring(ttl, unix_millis());
         self.write(key, Some(value), None).map(drop)
     }
 
-    /// Writes `value` for `key` if that has this version; 0: if it has no value. An attempt after a
-    /// broken connection finds what became of the first one.
+    /// Sets `key` to `value` only if the key currently has `version`. Pass 0 to require that the key has no
+    /// value. If the client retries after a broken connection, the store returns the result of the first
+    /// attempt instead of applying the write twice.
     ///
     /// # Errors
-    /// As for [`put`](RingClient::put); there are legacy nodes.
+    /// Fails in the same cases as [`put`](RingClient::put), and if the cluster has legacy nodes. Check
+    /// [`Error::may_have_taken_effect`] to learn whether the value may have been written. A version mismatch
+    /// is not an error: it is returned as [`Conditional::Differs`].
     pub fn put_if(&self, key: &[u8], value: &[u8], version: i64) -> Result<Conditional, Error> {
         Ok(self.write(key, Some(value.into()), Some(version))?.into())
     }
 
-    /// [`put_if`](RingClient::put_if) of a value that is deleted after `ttl`, such as a lock.
+    /// Like [`put_if`](RingClient::put_if), but the value expires after `ttl`. This is useful for locks.
     ///
     /// # Errors
-    /// As for [`put_if`](RingClient::put_if).
+    /// Fails in the same cases as [`put_if`](RingClient::put_if). Check [`Error::may_have_taken_effect`] to
+    /// learn whether the value may have been written.
     pub fn put_expiring_if(
         &self,
         key: &[u8],
@@ -141,10 +152,11 @@ impl RingClient {
         Ok(self.write(key, Some(value), Some(version))?.into())
     }
 
-    /// Deletes `key` if it has this version.
+    /// Deletes `key` only if it currently has `version`.
     ///
     /// # Errors
-    /// As for [`put_if`](RingClient::put_if).
+    /// Fails in the same cases as [`put_if`](RingClient::put_if). Check [`Error::may_have_taken_effect`] to
+    /// learn whether the key may have been deleted.
     pub fn delete_if(&self, key: &[u8], version: i64) -> Result<Conditional, Error> {
         Ok(self.write(key, None, Some(version))?.into())
     }
@@ -152,7 +164,8 @@ impl RingClient {
     /// Deletes `key`. Returns whether it had a value.
     ///
     /// # Errors
-    /// As for [`put`](RingClient::put).
+    /// Fails in the same cases as [`put`](RingClient::put). Check [`Error::may_have_taken_effect`] to learn
+    /// whether the key may have been deleted.
     pub fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         Ok(self.write(key, None, None)?.existed)
     }
@@ -176,10 +189,10 @@ impl RingClient {
         results.pop().flatten().unwrap_or_else(late)
     }
 
-    /// The values of several keys, in their order.
+    /// Returns the values of several keys, in the same order as `keys`.
     ///
     /// # Errors
-    /// As for [`get`](RingClient::get).
+    /// Fails in the same cases as [`get`](RingClient::get).
     pub fn get_many(
         &self,
         keys: &[impl AsRef<[u8]> + Sync],
@@ -210,12 +223,17 @@ impl RingClient {
         Ok(results.into_iter().flatten().map(Into::into).collect())
     }
 
-    /// Writes several keys. Each write takes effect on its own. If a key is given more than
-    /// once, only its last value is sent. Returns for each write whether its key had a value
-    /// before, as if they had been made one after another.
+    /// Writes or deletes several keys. The batch is not atomic: each write takes effect independently. If a
+    /// key appears more than once, only its last value is sent.
+    ///
+    /// Returns, for each write, whether the key had a value before it, as if the writes had been applied in
+    /// order.
     ///
     /// # Errors
-    /// As for [`put`](RingClient::put); any of the writes may have taken effect.
+    /// Fails in the same cases as [`put`](RingClient::put). If a key or value exceeds the maximum size, the
+    /// error is [`Error::Usage`] and nothing was sent. After any other error, any of the writes may have
+    /// taken effect. The error describes only one failed write, so [`Error::may_have_taken_effect`] says
+    /// nothing about the rest of the batch.
     pub fn write_many(&self, writes: &[Mutation<'_>]) -> Result<Vec<bool>, Error> {
         let written = self.write_all(writes);
         let mut has_value = written.map_err(|unwritten| match unwritten {
@@ -227,8 +245,8 @@ impl RingClient {
         Ok(before.map(|before| before == Some(true)).collect())
     }
 
-    /// [`write_many`](RingClient::write_many) for a caller that goes on with what is left. Returns for each
-    /// key whether it had a value.
+    /// Like [`write_many`](RingClient::write_many), but the error identifies the failed writes, so that the
+    /// caller can resume. Returns whether each key had a value before.
     pub(crate) fn write_all<'a>(
         &self,
         writes: &[Mutation<'a>],
@@ -245,7 +263,7 @@ impl RingClient {
         existed(last, results)
     }
 
-    /// Brings writes to their primaries until each is done or refused.
+    /// Sends the writes to their primaries, and retries until each has succeeded, been refused or timed out.
     fn write_until_done(
         &self,
         writes: &[Mutation<'_>],
@@ -274,7 +292,7 @@ impl RingClient {
         Ok((results, until.unwrap_or_else(Instant::now), failure))
     }
 
-    /// Makes one attempt for each of these writes. No result for those that are not done.
+    /// Makes one attempt at each write. The result is `None` for a write that must be retried.
     fn write_at(
         &self,
         target: Target<'_>,
@@ -293,13 +311,16 @@ impl RingClient {
         Ok(replies.into_iter().map(result).collect())
     }
 
-    /// The keys with that prefix, in the order of their bytes, from `cursor` on: at most
-    /// `max_keys`, or 256 MiB of them. The first page has an empty cursor, any other that of the
-    /// page before. A key that has a value all the while is in exactly one page. Walks through all
-    /// keys of the store: ask for large pages. Waits for two minutes at most while keys move.
+    /// Returns one page of the keys that start with `prefix`, in byte order. A page holds at most `max_keys`
+    /// keys, and never more than 256 MiB. Pass an empty `cursor` for the first page, and the cursor of the
+    /// previous page after that.
+    ///
+    /// A key that has a value during the whole listing appears in exactly one page. Each call scans all keys
+    /// in the store, so ask for large pages. During a rebalance, the call waits for up to two minutes.
     ///
     /// # Errors
-    /// A member does not answer, or is not settled; keys may be on the other side of a split.
+    /// Fails if a member does not reply or does not finish rebalancing in time, or if some keys may be on the
+    /// other side of a network partition.
     pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
         let limits = (max_keys, MAX_LISTED_BYTES);
         list(self, (prefix, cursor), limits, || {
@@ -307,10 +328,10 @@ impl RingClient {
         })
     }
 
-    /// The number of keys with that prefix. Waits as [`list`](RingClient::list).
+    /// Counts the keys that start with `prefix`. Like [`list`](RingClient::list), it waits during a rebalance.
     ///
     /// # Errors
-    /// As for [`list`](RingClient::list).
+    /// Fails in the same cases as [`list`](RingClient::list).
     pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
         let range = KeyRange::new(prefix.to_vec(), None, None);
         let (mut scan, mut count) = (NetworkScan::new(self, range, false), 0);
@@ -320,13 +341,14 @@ impl RingClient {
         Ok(count)
     }
 
-    /// The primary of `key` as far as the client knows. None while nodes route every call.
+    /// Returns the primary of `key`, according to the client's view of the cluster. Returns `None` if the
+    /// client would let another node forward the call, for example because the cluster has legacy nodes.
     pub fn primary(&self, key: &[u8]) -> Option<Location> {
         let primary = self.router.primary(Key::new(key), Access::Write)?;
         Some(primary.location)
     }
 
-    /// The nodes that the client knows, sorted; at least one.
+    /// Returns the nodes that the client knows, in sorted order. The list is never empty.
     pub fn nodes(&self) -> Vec<Location> {
         self.router.topology().nodes().to_vec()
     }
@@ -346,7 +368,8 @@ impl Network for RingClient {
     }
 }
 
-/// The next attempt of a write. Its time begins with the first one: many other writes may be before it.
+/// Returns the next attempt of a write. The timeout starts with the first attempt, because a write in a large
+/// batch may have to wait for many others before it is sent.
 fn attempt(write: &mut WriteRequest, target: Target<'_>) -> WriteRequest {
     if write.sent_to == SentTo::Nobody {
         write.started = Instant::now();

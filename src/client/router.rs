@@ -1,8 +1,8 @@
 //! `Router`: sends each call of a client to the right node, while nodes join, leave and fail.
 //!
-//! The topology is refreshed every second, and whenever a call shows that it is out of date,
-//! by one of the calling threads; the others use the one that is known. A node that could not
-//! be reached is not called for a second.
+//! The router refreshes the topology every second, and whenever a call shows that it is out of date. One of
+//! the calling threads does the refresh, while the other threads keep using the cached topology. A node that
+//! could not be reached is avoided for one second.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,28 +25,28 @@ use crate::store::placement::{Key, NodeId};
 use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
 use crate::sys::{Instant, Mutex, MutexGuard, thread};
 
-/// For a node that forwards calls: longer than it retries before it refuses.
+/// The timeouts for a node that forwards calls. The reply timeout is longer than the node's own retries.
 const PROXY_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 12_000);
 
 /// The age at which the topology is refreshed.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// The pause before a retry if no key was done.
+/// The pause before a retry when the last round completed no key.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long the first node may take to join its network.
+/// How long to wait for the initial peer if it is still joining its cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a node that could not be reached is not called.
+/// How long an unreachable node is avoided.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// A node that has not replied for so long is the last one to be asked for the topology.
+/// A node that has kept a call waiting for this long is asked for the topology last.
 const SLOW_CALL: Duration = Duration::from_millis(200);
 
-/// Messages of one call in flight at the same time.
+/// The maximum number of messages that one call has in flight at a time.
 const PARALLEL: usize = 8;
 
-/// The connections to the nodes of a network, and what is known of the nodes.
+/// Holds a client's connections to the nodes, and its view of the cluster.
 pub struct Router {
     pub primaries: Pool<Client>,
     pub proxies: Pool<by_node::NodeConnection>,
@@ -60,24 +60,24 @@ impl Item for Vec<u8> {
     }
 }
 
-/// What is known of a network.
+/// The client's current view of the cluster.
 struct Known {
     topology: Arc<Topology>,
-    /// When the topology is to be refreshed.
+    /// When the topology must next be refreshed.
     stale_at: Instant,
-    /// Nodes that could not be reached, each with the time until which it is not called.
+    /// The nodes that could not be reached, each with the time until which it is avoided.
     failed: BTreeMap<Location, Instant>,
 }
 
 impl Known {
-    /// A node failed at `now`. As many are remembered as there are nodes, for the pause.
+    /// Records that `node` failed at `now`. Expired records are dropped, which bounds the size of the map.
     fn mark_failed(&mut self, node: &Location, now: Instant) {
         self.failed.retain(|_, until| now < *until);
         self.failed.insert(node.clone(), now + FAILURE_PAUSE);
         self.stale_at = now;
     }
 
-    /// The nodes that are not to be called at `now`.
+    /// Returns the nodes that must be avoided at `now`.
     fn failed(&self, now: Instant) -> Vec<Location> {
         let failed = self.failed.iter().filter(|(_, until)| now < **until);
         failed.map(|(node, _)| node.clone()).collect()
@@ -85,10 +85,10 @@ impl Known {
 }
 
 impl Router {
-    /// A router for the network of `peer`. Fetches its topology.
+    /// Creates a router for the cluster that `peer` belongs to, and fetches the topology.
     ///
     /// # Errors
-    /// The peer cannot be called, or does not know the method.
+    /// Fails if the peer cannot be reached, keeps refusing the call, or does not know the method.
     pub fn connect(dialer: Dialer, peer: &Location) -> Result<Router, Error> {
         let router = Router {
             primaries: Pool::new(dialer.clone(), StoreSyncClient::new, PRIMARY_TIMEOUTS),
@@ -104,15 +104,15 @@ impl Router {
             match router.ask(peer) {
                 Ok(topology) => break router.adopt(topology),
                 Err(e) if !e.is_refused() || Instant::now() > deadline => return Err(e),
-                // It is joining.
+                // The peer refuses the call while it is still joining its cluster.
                 Err(_) => thread::sleep(jittered(RETRY_PAUSE)),
             }
         }
         Ok(router)
     }
 
-    /// Reads keys at their primaries, those of several threads in one call. A read that gets no
-    /// result is for the caller to retry.
+    /// Returns a batcher that reads keys from their primaries, and combines the reads of several threads into
+    /// one call. The caller must retry any read that gets no result.
     pub fn reader(self: Arc<Router>, dialer: Dialer) -> Batcher<Vec<u8>, ReadResult> {
         let pool = Pool::new(dialer, split_client, PRIMARY_TIMEOUTS);
         let call = move |primary: &Location, keys: &[Vec<u8>], on_sent: &dyn Fn()| {
@@ -143,7 +143,7 @@ impl Router {
         }
     }
 
-    /// The primary to call for `key`. None while a node must route the call.
+    /// Returns the primary to call for `key`, or `None` if another node must forward the call.
     pub fn primary(&self, key: Key<'_>, access: Access) -> Option<NodeId> {
         match self.topology().target(key, access, &self.failed()) {
             Target::Primary(primary) => Some(primary.clone()),
@@ -151,14 +151,15 @@ impl Router {
         }
     }
 
-    /// Calls with all keys, and again with those that got no result, until each has one, or none has
-    /// got one for [`CLIENT_TIMEOUT`]: the error tells why some have none then.
+    /// Runs `call` for all keys, and retries the keys that got no result. It stops when every key has a
+    /// result, or when there has been no progress for [`CLIENT_TIMEOUT`]. In the second case, an error is
+    /// returned next to the results to explain the missing ones.
     ///
-    /// `size` returns the bytes that the key at an index adds to a message. `call` makes the
-    /// call of one batch and returns results for its keys in order. It may return fewer.
+    /// `size` returns the number of bytes that the key at an index adds to a message. `call` sends one batch
+    /// and returns the results for its keys in order. It may return fewer results than there are keys.
     ///
     /// # Errors
-    /// A node refuses.
+    /// Fails if a node refuses a whole batch.
     pub fn retry_until_done<T: Send>(
         &self,
         keys: &[Key<'_>],
@@ -178,7 +179,7 @@ impl Router {
                         let values = batch.indexes.iter().zip(values);
                         values.for_each(|(index, value)| results[*index] = value);
                     }
-                    // A legacy node may be taken for a member until another node has called it.
+                    // The topology may list a legacy node as a store member until some node has called it.
                     Err(e) if e.is_unreachable() || e.is_unknown_method() => {
                         self.mark_failed(batch.target.location(), &e);
                         failure = Some(match access {
@@ -209,21 +210,24 @@ impl Router {
         Ok((results, failure))
     }
 
-    /// The error when every node that was called is not the primary.
+    /// Returns the error for a call that no node accepted as the primary before the timeout.
     pub fn no_primary(&self) -> Error {
         let node = self.topology().nodes()[0].clone();
-        let reason = format!("no node accepted the call as primary for {CLIENT_TIMEOUT:?}");
+        let reason = format!(
+            "no node accepted the call as the key's primary within {CLIENT_TIMEOUT:?}; check the \
+             cluster with storestatus"
+        );
         Error::Remote(node, reason.into())
     }
 
-    /// Fetches the topology and returns it; if no node replies, the one that is known.
+    /// Fetches and returns the current topology. Returns the cached topology if no node replies.
     pub fn refresh(&self) -> Arc<Topology> {
         self.known().stale_at = Instant::now();
         self.topology()
     }
 
-    /// The topology that is known. Refreshes it first if it is out of date and no other thread
-    /// does so.
+    /// Returns the cached topology. If it is out of date and no other thread is refreshing it, this call
+    /// refreshes it first.
     pub fn topology(&self) -> Arc<Topology> {
         let topology = {
             let mut known = self.known();
@@ -236,7 +240,7 @@ impl Router {
         };
         let failed = self.failed();
         let mut other = None;
-        // A node that keeps another thread waiting may hang.
+        // A node that is keeping another thread waiting may be hung, so it is asked last.
         let (mut nodes, slow) = (topology.nodes().to_vec(), self.primaries.slow(SLOW_CALL));
         nodes.sort_by_key(|node| slow.contains(node));
         for node in nodes.iter().filter(|node| !failed.contains(node)) {
@@ -245,20 +249,21 @@ impl Router {
                     self.adopt(found);
                     return self.known().topology.clone();
                 }
-                // It has started another one. That counts if nobody is left of this one.
+                // This node belongs to a different cluster. Follow it only if no node of our cluster replies.
                 Ok(found) => other = Some(found),
                 Err(e) => self.mark_failed(node, &e),
             }
         }
         match other {
             Some(found) => self.adopt(found),
-            None => debug!("no node replied with the topology"),
+            None => debug!("cannot refresh the topology, because no node replied"),
         }
         self.known().topology.clone()
     }
 
-    /// How many milliseconds this host's clock is ahead of the median of itself and up to four nodes; of
-    /// two in the middle, of the earlier one. 0 if that is less than a second. Blocks for one call.
+    /// Returns how many milliseconds this host's clock is ahead of the cluster, or 0 if the difference is
+    /// less than a second. The reference is the median clock of this host and up to four nodes. With an even
+    /// number of clocks, the earlier of the middle two is used. Blocks for one round of calls.
     pub fn clock_error(&self) -> i64 {
         let ask = |node: &Location| {
             let before = unix_millis();
@@ -287,9 +292,9 @@ impl Router {
         known.stale_at = Instant::now() + MAX_AGE;
     }
 
-    /// Does not call a node for a while, and refreshes the topology before the next call.
+    /// Avoids `node` for a while, and makes the next call refresh the topology.
     pub fn mark_failed(&self, node: &Location, error: &Error) {
-        debug!("{node} is not called for a while: {error}");
+        debug!("avoiding {node} for a while: {error}");
         self.known().mark_failed(node, Instant::now());
     }
 
@@ -297,7 +302,7 @@ impl Router {
         self.known().failed(Instant::now())
     }
 
-    /// What is known. Held briefly, never during a call.
+    /// Locks the view of the cluster. The lock is held only briefly, and never during a call.
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock()
     }

@@ -1,7 +1,6 @@
-//! `Topology`: the members of a network as a client knows them, and the target of each call.
+//! `Topology`: a client's view of the cluster's members, which determines the target of each call.
 //!
-//! Pure: what is known comes in as arguments, targets and batches come out. [`Router`] makes
-//! the calls.
+//! This module does no I/O. It only computes targets and batches, and [`Router`] makes the calls.
 //!
 //! [`Router`]: super::router::Router
 
@@ -12,28 +11,28 @@ use crate::membership::networks_fit;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::wire::node_ids;
 
-/// The most bytes of keys and values in one message, unless one pair is larger.
+/// The maximum size of the keys and values in one message, in bytes. A larger pair is sent on its own.
 pub const MAX_BATCH_SIZE: usize = 1024 * 1024;
 
-/// The most keys in one message.
+/// The maximum number of keys in one message.
 const MAX_BATCH_KEYS: usize = 4096;
 
-/// The members of a network and the placement of keys on them. Immutable.
+/// An immutable snapshot of the cluster's members and the placement of keys on them.
 pub struct Topology {
     /// The placement that writes use.
     placement: Placement,
-    /// The placement that reads use, if it is another one: during a rebalance.
+    /// The placement that reads use during a rebalance, when it differs from `placement`.
     read_placement: Option<Placement>,
-    /// All nodes that can be called, sorted; at least one. While no members are known, those
-    /// of the topology before.
+    /// All nodes that can be called, in sorted order. It is never empty: if a reply lists no members, the
+    /// nodes of the previous topology are kept.
     nodes: Vec<Location>,
-    /// Legacy nodes are on the ring, or nothing is known yet: let a node route every call.
+    /// True if every call must be forwarded by a node, because the ring has legacy nodes or is still unknown.
     is_routed_by_nodes: bool,
-    /// The network's service type and id. Empty while nothing is known.
+    /// The cluster's service type and id. Empty until a node has replied.
     network: String,
 }
 
-/// What a call does with its keys.
+/// Whether a call reads or writes its keys.
 #[derive(Clone, Copy)]
 pub enum Access {
     Read,
@@ -45,12 +44,12 @@ pub enum Access {
 pub enum Target<'a> {
     /// The process that is the primary of the key.
     Primary(&'a NodeId),
-    /// Any node: it forwards the call.
+    /// Any other node, which forwards the call to the primary.
     Proxy(&'a Location),
 }
 
 impl<'a> Target<'a> {
-    /// Where the node is reached.
+    /// Returns the address of the node.
     pub fn location(self) -> &'a Location {
         match self {
             Target::Primary(node) => &node.location,
@@ -59,11 +58,11 @@ impl<'a> Target<'a> {
     }
 }
 
-/// The keys of one message, by their indexes among the keys of the call.
+/// The keys that go into one message, given as indexes into the call's keys.
 pub type KeyBatch<'a> = Batch<Target<'a>>;
 
 impl Topology {
-    /// Only one node is known. It routes every call.
+    /// Returns the initial topology, in which `node` is the only known node and forwards every call.
     pub fn unknown(node: Location) -> Topology {
         Topology {
             placement: Placement::new([]),
@@ -74,7 +73,7 @@ impl Topology {
         }
     }
 
-    /// The topology that a node replied. `before` is the one that it replaces.
+    /// Decodes the topology in a node's reply. `before` is the topology that it replaces.
     pub fn from_wire(reply: wire::Topology, before: &Topology) -> Topology {
         let members = node_ids(reply.members);
         let readers = node_ids(reply.read_members);
@@ -92,23 +91,23 @@ impl Topology {
         }
     }
 
-    /// Can both be of one network?
+    /// Returns true if both topologies may describe the same cluster.
     pub fn is_of_network(&self, other: &Topology) -> bool {
         networks_fit(&self.network, &other.network)
     }
 
-    /// The placement that writes use.
+    /// Returns the placement that writes use.
     pub fn placement(&self) -> &Placement {
         &self.placement
     }
 
-    /// All nodes that can be called, sorted; at least one.
+    /// Returns all nodes that can be called, in sorted order. The list is never empty.
     pub fn nodes(&self) -> &[Location] {
         &self.nodes
     }
 
-    /// The target of a call for `key`: its primary, or another node if the primary has failed
-    /// or is unknown. If all nodes have failed, the first one.
+    /// Returns the node to call for `key`. This is the key's primary, or another node if the primary has
+    /// failed or is unknown. If all nodes have failed, it is the first node.
     pub fn target(&self, key: Key<'_>, access: Access, failed: &[Location]) -> Target<'_> {
         let is_callable = |location: &Location| !failed.contains(location);
         let primary = self.primary(key, access);
@@ -137,10 +136,10 @@ impl Topology {
         batches(indexes.map(item), MAX_BATCH_SIZE)
     }
 
-    /// The primary of `key`, unless nodes route the calls.
+    /// Returns the primary of `key`, or `None` if every call must be forwarded by a node.
     ///
-    /// A key is read at its primary in the read placement. If that process is not a member of
-    /// the current placement it is gone, and the current primary is read instead.
+    /// A read goes to the key's primary in the read placement. If that process is missing from the current
+    /// placement, it has left the cluster, and the read goes to the current primary instead.
     fn primary(&self, key: Key<'_>, access: Access) -> Option<&NodeId> {
         if self.is_routed_by_nodes {
             return None;

@@ -1,4 +1,4 @@
-//! `Unwritten`: what a client is told when not all of several writes were made.
+//! `Unwritten`: reports which writes of a batch failed, and why.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,32 @@ use crate::refusal::RefusalKind;
 use crate::store::request::WriteOutcome;
 use crate::sys::Instant;
 
-/// Why not all of several writes were made.
+/// The reason why a batch of writes did not complete.
 pub(crate) enum Unwritten {
-    /// That of this index was refused. Before it every key has its last value. 0 for any other error.
+    /// A write was refused. The index is the first write that is not known to have succeeded, so every key
+    /// before it has its final value. The index is 0 if the call failed as a whole.
     Refused(usize, Error),
-    /// Some got no result in time.
+    /// Some writes got no result in time.
     Late(Late),
 }
 
-/// Writes without a result.
+/// The writes of a batch that got no result in time.
 pub(crate) struct Late {
-    /// Their indexes, at least one.
+    /// The indexes of these writes in the batch. Never empty.
     pub indexes: Vec<usize>,
-    /// They may have taken effect, or may do so until then.
+    /// The writes may have taken effect already, or may still take effect until this time.
     pub until: Instant,
     pub reason: Error,
 }
 
 impl Late {
-    /// Does the store perhaps reply, but takes long? Not if nothing listens where it was.
+    /// Returns true if the store may merely be slow, because a call timed out or a node replied.
     pub fn may_be_slow(&self) -> bool {
         matches!(self.reason, Error::Timeout(..) | Error::Remote(..))
     }
 }
 
-/// Was a write refused because its owners did not reply to the node that was called in time?
+/// Returns true if a write failed because the node that was called could not complete it in time.
 fn is_late(error: &Error) -> bool {
     matches!(
         error.refusal_kind(),
@@ -39,15 +40,16 @@ fn is_late(error: &Error) -> bool {
     )
 }
 
-/// The results of several writes, none for those that got none in time; until when these may take effect;
-/// and why they got none.
+/// The outcome of a batch of writes, in three parts: the result of each write (`None` if it got no result in
+/// time), the time until which those writes may still take effect, and the reason why they got no result.
 pub(super) type WriteResults = (
     Vec<Option<Result<WriteOutcome, Error>>>,
     Instant,
     Option<Error>,
 );
 
-/// Whether each key had a value, if all were written. `sent` has the index of each key's write.
+/// Returns whether each key had a value before, provided that all writes succeeded. `sent` maps each key to
+/// the index of its write.
 pub(super) fn existed(
     sent: BTreeMap<&[u8], usize>,
     (results, until, mut failure): WriteResults,

@@ -1,4 +1,4 @@
-//! What both clients take and return.
+//! The argument and result types that both clients share.
 
 use crate::diststore::ReadResult;
 use crate::error::Error;
@@ -7,26 +7,27 @@ use crate::store::placement::Key;
 use crate::store::request::WriteOutcome;
 use crate::store::versions::Value;
 
-/// What to write: a key with its value, or without a value to delete it.
+/// One write: a key and its new value, or `None` to delete the key.
 pub type Mutation<'a> = (Key<'a>, Option<Value>);
 
-/// What a key has.
+/// The result of a read: a key's value, with its version and expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versioned {
-    /// The value, if there is one.
+    /// The value, or `None` if the key has no value.
     pub value: Option<Vec<u8>>,
-    /// Names this value among all that the key ever has. 0 without a value, and at a legacy node.
+    /// Identifies this value among all values that the key ever has. It is 0 if the key has no value, or if
+    /// the value was read through a legacy node.
     pub version: i64,
-    /// When the value expires, if it does, in milliseconds since 1970.
+    /// The expiry time in milliseconds since 1970, or `None` if the value does not expire.
     pub expires_at: Option<i64>,
 }
 
 /// The result of a conditional write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Conditional {
-    /// It was made and has this version.
+    /// The write was applied, and was assigned this version.
     Written(i64),
-    /// Nothing was written: the key has this version. 0: it has no value.
+    /// Nothing was written, because the key has this other version. It is 0 if the key has no value.
     Differs(i64),
 }
 
@@ -49,8 +50,8 @@ impl From<WriteOutcome> for Conditional {
     }
 }
 
-/// Checks the sizes before a call: a node closes the connection of a message that is too large,
-/// which looks as if the node had failed.
+/// Checks the sizes of a key and a value before they are sent. A node closes the connection when it receives
+/// an oversized message, and the client would mistake that for a node failure.
 pub(super) fn check_size(key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
     let value_size = value.map_or(0, <[u8]>::len);
     let checked = StoreLimits::default().check(key.len(), value_size, 0, 0);
