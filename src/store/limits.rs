@@ -1,27 +1,28 @@
-//! `StoreLimits`: what a store accepts.
+//! `StoreLimits`: the limits on key size, value size and memory use.
 
 use crate::refusal::{RefusalKind, StoreError};
 
-/// The limits of one store. A write beyond them is refused, and nothing is lost.
+/// The limits of one store node. A write that exceeds them is refused, and no existing data is evicted.
 #[derive(Debug, Clone)]
 pub struct StoreLimits {
-    /// The longest key, in bytes.
+    /// The maximum key length, in bytes.
     pub key: usize,
-    /// The longest value, in bytes, up to 16 MiB.
+    /// The maximum value length, in bytes. It can be at most 16 MiB.
     pub value: usize,
-    /// Estimated memory for keys and values, in bytes. Beyond it writes are refused; copies
-    /// that a node receives because others are gone are kept nevertheless.
+    /// The limit on the estimated memory for keys and values, in bytes. Writes that would exceed it are
+    /// refused. Keys that a node takes over from departed nodes are accepted even above the limit.
     pub memory: usize,
 }
 
-/// The longest key, in bytes: with its point it is less than 64 KiB, the most that fits a row on disk.
-/// The same for all nodes: what one accepts, every owner must keep.
+/// The maximum key length, in bytes. On disk, a key is prefixed with its four-byte ring position, and the two
+/// together must be shorter than 64 KiB. All nodes use the same limit, because every replica must be able to
+/// store a key that one node has accepted.
 pub const MAX_KEY: usize = u16::MAX as usize - size_of::<u32>();
 
-/// The longest value that fits a message, in bytes.
+/// The maximum value length that fits into a message, in bytes.
 pub const MAX_VALUE: usize = 16 * 1024 * 1024;
 
-/// Bytes of a message beyond its value: the longest key and everything else.
+/// The bytes that a message needs in addition to its value, for the longest key and all other fields.
 const MESSAGE_OVERHEAD: usize = 128 * 1024;
 
 impl Default for StoreLimits {
@@ -35,7 +36,7 @@ impl Default for StoreLimits {
 }
 
 impl StoreLimits {
-    /// The limits for nodes that accept messages of at most `max_message` bytes.
+    /// Returns these limits, with the value limit lowered so that a write fits into `max_message` bytes.
     pub fn within(self, max_message: usize) -> StoreLimits {
         let fits = max_message.saturating_sub(MESSAGE_OVERHEAD);
         StoreLimits {
@@ -44,11 +45,12 @@ impl StoreLimits {
         }
     }
 
-    /// Checks a key and a value of these lengths. `growth` is what they add to the `used`
-    /// memory. What adds nothing, such as the deletion of a value, always fits.
+    /// Checks a write whose key and value have the given lengths. `growth` is the number of bytes that the
+    /// write adds to the `used` memory. A write that adds nothing, such as the deletion of a value, is
+    /// accepted even when memory is full.
     ///
     /// # Errors
-    /// Why they are refused.
+    /// Returns the reason for refusing the write if it exceeds a limit.
     pub fn check(
         &self,
         key: usize,

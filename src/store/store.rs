@@ -1,4 +1,4 @@
-//! `Store`: puts the parts of one node's store together.
+//! `Store`: assembles the components of one node's store.
 
 use std::sync::Arc;
 
@@ -40,7 +40,8 @@ use crate::node::Node;
 use crate::refusal::StoreError;
 use crate::shutdown::Shutdown;
 
-/// One node's store: its table, its part in the rebalance, its connections to others.
+/// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
+/// other nodes.
 pub struct Store {
     pub(super) storage: Arc<Storage>,
     pub(super) view: Arc<View>,
@@ -71,9 +72,10 @@ pub struct Store {
 }
 
 impl Store {
-    /// An empty store on `node`. `replicas` is the number of copies that it requires.
+    /// Creates an empty store on `node`. If `replicas` is given, the node requires its cluster to keep that
+    /// many replicas of each key.
     pub fn new(node: Node, replicas: Option<usize>, limits: StoreLimits) -> Store {
-        // Each part is made from those that it may call. No part knows the store.
+        // Each component receives only the components that it may call. None of them refers back to the store.
         let (throttle, losses, stopped) = (Arc::default(), Arc::default(), Shutdown::new());
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
@@ -120,72 +122,77 @@ impl Store {
         }
     }
 
-    /// Requires that the smaller side of a split stops, or that it does not. Called before the node joins.
+    /// Sets the partition policy that this node requires of its cluster. If `stops` is true, nodes without a
+    /// majority stop serving during a network partition. Call this before the node joins.
     pub fn require_stop_on_split(&self, stops: bool) {
         self.view.rebalance().require_stop_on_split(stops);
     }
 
-    /// Keeps the entries in this directory too, and recovers what is there. Called before the node
-    /// joins. If it `is_forced`, a network is restored without the members that are missing. Blocks
-    /// while the directory is read.
+    /// Makes the store persist its entries in `directory`, and recovers the entries that are already there.
+    /// If `is_forced` is true, the cluster is restored without waiting for missing members. Call this before
+    /// the node joins. It blocks while the directory is read.
     ///
     /// # Errors
-    /// [`Error::Data`]: a file is damaged or cannot be read. [`Error::Io`]: no thread can be started.
+    /// Returns [`Error::Data`] if a file is damaged or cannot be read, and [`Error::Io`] if a thread cannot be
+    /// started.
     pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
         self.restart.use_directory(directory, is_forced)
     }
 
-    /// Looks for the members that this node knew, and for these peers. Called before it joins.
+    /// Looks for `peers`, and for the members that this node knew before it restarted. Call this before the
+    /// node joins.
     ///
     /// # Errors
-    /// [`Error::Data`]: a peer belongs to another network. [`Error::Io`]: no thread can be started.
+    /// Returns [`Error::Data`] if a peer belongs to a different cluster, and [`Error::Io`] if a thread cannot
+    /// be started.
     pub fn find_members(&self, peers: &[Location]) -> Result<(), Error> {
         self.restart.find_members(peers)
     }
 
-    /// What the network holds for `key`: the newest acknowledged entry, or a newer one. Blocks
-    /// for ten seconds at most.
+    /// Reads `key` from the cluster. The result is the newest acknowledged entry, or a newer one. Blocks for at
+    /// most ten seconds.
     ///
     /// # Errors
-    /// No owner could be asked in that time.
+    /// Fails if no replica of the key replied in that time.
     pub fn fetch(&self, key: &[u8]) -> Result<Option<Entry>, Refusal> {
         Ok(self.fetcher.fetch_until(key, call_deadline())?)
     }
 
-    /// [`fetch`](Store::fetch) of several keys: of as many of the first ones, at least one, as
-    /// have values that fit one message.
+    /// Reads several keys, as [`fetch`](Store::fetch) does. If the values do not all fit into one message, it
+    /// returns the results for only the first keys, and always for at least one.
     ///
     /// # Errors
-    /// No owner of one of them could be asked in time.
+    /// Fails if no replica replied in time for one of the keys.
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, Refusal> {
         Ok(self.fetcher.fetch_many(keys)?)
     }
 
-    /// A page of the keys of the network with that prefix, from `cursor` on. Blocks for some ten
-    /// seconds at most.
+    /// Returns one page of the cluster's keys that start with `prefix`, beginning at `cursor`. Blocks for at
+    /// most about ten seconds.
     ///
     /// # Errors
-    /// The limit is not positive; another listing takes long; a member does not answer in time.
+    /// Fails if `limit` is not positive, if another listing keeps this one waiting for too long, or if a member
+    /// does not reply in time.
     pub fn list_keys(&self, prefix: &[u8], cursor: &[u8], limit: i32) -> Result<KeyPage, Refusal> {
         Ok(self.lister.list_keys(prefix, cursor, limit)?)
     }
 
-    /// Writes `value`, or deletes the key without one. Returns when the write is in place on
-    /// all owners. Blocks for ten seconds at most.
+    /// Sets `key` to `value`, or deletes the key if `value` is `None`. Returns once all replicas have the
+    /// write. Blocks for at most ten seconds.
     ///
     /// # Errors
-    /// The key or the value is too long, an owner has no room, or no primary could be reached
-    /// in that time. In the last case the write may have taken effect. Use
+    /// Fails if the key or value is too long, if a replica is out of space, or if the primary and the other
+    /// replicas could not be reached in time. In the last case, the write may still have taken effect. Use
     /// [`try_write`](Store::try_write) to tell these cases apart.
     pub fn write(&self, key: &[u8], value: Option<Vec<u8>>) -> Result<WriteOutcome, Refusal> {
         Ok(self.try_write(key, value.as_deref(), None)?)
     }
 
-    /// [`write`](Store::write) if the key has that version; 0: if it has no value. Otherwise nothing
-    /// is written, and the outcome `is_unmet`.
+    /// Like [`write`](Store::write), but only if the key currently has `version`. Pass 0 to require that the
+    /// key has no value. If the version differs, nothing is written and the result has `is_unmet` set.
     ///
     /// # Errors
-    /// As for [`write`](Store::write); there are legacy nodes.
+    /// Fails in the same cases as [`write`](Store::write), and if the cluster has legacy nodes.
     pub fn write_if(
         &self,
         key: &[u8],
@@ -209,11 +216,12 @@ impl Store {
         self.writer.write(key, value, if_version)
     }
 
-    /// [`write`](Store::write) of several pairs. Each takes effect by itself, not all at one
-    /// time. Of several values of one key the last one stays.
+    /// Writes or deletes several keys, as [`write`](Store::write) does. The batch is not atomic: each write
+    /// takes effect independently. If a key appears more than once, its last value wins.
     ///
     /// # Errors
-    /// They are too large together: then none is written. Or for each as for one pair.
+    /// If the batch as a whole is too large, the call fails and nothing is written. Otherwise each write has
+    /// its own result. As with [`write`](Store::write), a write that timed out may still have taken effect.
     pub fn write_many(
         &self,
         pairs: Vec<Mutation>,
@@ -223,13 +231,12 @@ impl Store {
         Ok(results.map(|result| result.map_err(String::from)).collect())
     }
 
-    /// Takes the reason why the store had to end, if it had to.
+    /// Takes the error that forced the store to stop. Returns `None` if there was no such error.
     pub fn failure(&self) -> Option<Error> {
         self.view.failure()
     }
 
-    /// Waits this long before each page that is copied. For tests, which look at a rebalance in
-    /// progress.
+    /// Delays each page of a rebalance by `delay`, so that tests can observe a rebalance in progress.
     #[cfg(feature = "testing")]
     pub fn delay_pages(&self, delay: std::time::Duration) {
         let millis = delay.as_millis() as u64;

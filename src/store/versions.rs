@@ -1,45 +1,45 @@
-//! `Entry`: what a node holds for a key, and the versions that order entries.
+//! `Entry`: what a node stores for a key, and the versions that order a key's entries.
 //!
-//! Of two entries of a key the one with the larger version wins, on every node and in any
-//! order. A deletion is an entry without a value, a tombstone: without it, an older copy that
-//! arrives late would bring the key back.
+//! When two entries for the same key meet, the higher version wins. This holds on every node, in whatever
+//! order the entries arrive. A deletion is stored as a tombstone, which is an entry without a value. Without
+//! the tombstone, an older write that arrives late would bring the key back.
 
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Low bits of a version, which identify its writer.
+/// The number of low bits in a version that identify the writer.
 const WRITER_BITS: u32 = 16;
 
-/// Bits of a version below its milliseconds: the writer's, and four that count the writes of
-/// a key in one millisecond. Further ones make the version run ahead of the clock.
+/// The number of bits below a version's millisecond timestamp: the writer's bits, and four bits that count a
+/// key's writes within one millisecond. If there are more writes, the version runs ahead of the clock.
 const BELOW_MILLIS: u32 = WRITER_BITS + 4;
 
-/// What a node holds for a key.
+/// The version and value that a node stores for a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Entry {
-    /// Larger versions win. 0 is older than any that was written.
+    /// Orders the entries of a key: the higher version wins. Version 0 is older than any write.
     pub version: i64,
-    /// The value. None for a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Value>,
 }
 
-/// The bytes of a value, usually in one allocation with its key, as a table keeps them. Cheap
-/// to clone, because several connections may send it at once.
+/// The bytes of a value. They usually share one allocation with the key, which is how the table stores them.
+/// Cloning is cheap, so several connections can send the same value at once.
 #[derive(Clone)]
 pub struct Value {
-    /// A key, the value and, if it expires, the time of that.
+    /// The key, followed by the value and, if the value expires, the expiry time.
     bytes: Arc<[u8]>,
-    /// The length of the key, which may be missing.
+    /// The length of the key in `bytes`, or 0 if the key is not included.
     key_len: u32,
     expires: bool,
 }
 
 impl Value {
-    /// A value in one allocation with its key, which has at most 4 GiB.
+    /// Creates a value that shares one allocation with its key. The key must be shorter than 4 GiB.
     pub fn of(key: &[u8], value: &[u8]) -> Value {
-        // Most are short, and need no second allocation to be put together.
+        // Most pairs are short enough to be joined on the stack, which saves a second allocation.
         let bytes = match [0; 256].get_mut(..key.len() + value.len()) {
             Some(both) => {
                 both[..key.len()].copy_from_slice(key);
@@ -55,7 +55,7 @@ impl Value {
         }
     }
 
-    /// The same value, which expires at that time, in milliseconds since 1970. None or 0: never.
+    /// Returns this value with an expiry time, in milliseconds since 1970. `None` and 0 set no expiry time.
     pub fn until(self, expires_at: Option<i64>) -> Value {
         let Some(time) = expires_at.filter(|time| *time != 0) else {
             return self;
@@ -67,26 +67,27 @@ impl Value {
         }
     }
 
-    /// The same value, which expires that long after this time.
+    /// Returns this value with an expiry time of `ttl` after `unix_millis`.
     pub fn expiring(self, ttl: Duration, unix_millis: i64) -> Value {
         let ttl = i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX);
         self.until(Some(unix_millis.saturating_add(ttl)))
     }
 
-    /// The milliseconds from this time until it expires, if it does: at least 1.
+    /// Returns the milliseconds from `unix_millis` until the value expires, or `None` if it never expires. The
+    /// result is always at least 1.
     pub fn ttl(&self, unix_millis: i64) -> Option<i64> {
         let time = self.expires_at()?;
         Some(time.saturating_sub(unix_millis).max(1))
     }
 
-    /// When it expires, if it does, in milliseconds since 1970: the network's time in a node, a date
-    /// in a client.
+    /// Returns the expiry time in milliseconds since 1970, or `None` if the value never expires. Inside a node
+    /// this is cluster time, and in a client it is wall-clock time.
     pub fn expires_at(&self) -> Option<i64> {
         let time = self.bytes.last_chunk().filter(|_| self.expires)?;
         Some(i64::from_be_bytes(*time))
     }
 
-    /// The same value in one allocation with that key.
+    /// Returns the same value in an allocation that it shares with `key`.
     pub(super) fn with_key(self, key: &[u8]) -> Value {
         if self.key() == key {
             self
@@ -95,19 +96,19 @@ impl Value {
         }
     }
 
-    /// The key in the same allocation. Empty if there is none.
+    /// Returns the key that shares the allocation, or an empty slice if there is none.
     pub(super) fn key(&self) -> &[u8] {
         &self.bytes[..self.key_len as usize]
     }
 
-    /// The bytes of the allocation.
+    /// Returns the size of the allocation in bytes.
     pub(super) fn size(&self) -> usize {
         self.bytes.len()
     }
 }
 
 impl From<Vec<u8>> for Value {
-    /// A value without its key. A table adds the key.
+    /// Creates a value without a key. The table adds the key when it stores the value.
     fn from(value: Vec<u8>) -> Value {
         Value {
             bytes: value.into(),
@@ -147,37 +148,37 @@ impl fmt::Debug for Value {
 }
 
 impl Entry {
-    /// Is this a deletion?
+    /// Returns true if this entry records a deletion.
     pub fn is_tombstone(&self) -> bool {
         self.value.is_none()
     }
 
-    /// When the value expires, if it does.
+    /// Returns the expiry time of the value, or `None` for a tombstone or a value that never expires.
     pub fn expires_at(&self) -> Option<i64> {
         self.value.as_ref()?.expires_at()
     }
 
-    /// Is this a value whose time has come?
+    /// Returns true if this entry has a value that expires at or before `unix_millis`.
     pub fn has_expired(&self, unix_millis: i64) -> bool {
         self.expires_at().is_some_and(|time| time <= unix_millis)
     }
 
-    /// The length of the value, 0 for a tombstone.
+    /// Returns the length of the value, or 0 for a tombstone.
     pub fn value_len(&self) -> usize {
         self.value.as_ref().map_or(0, |value| value.len())
     }
 }
 
-/// The writer in a version: the number that was passed to [`next_version`], but for its last bit.
+/// Returns the writer number that was passed to [`next_version`], with its lowest bit cleared.
 pub fn writer_of(version: i64) -> u16 {
     (version & !UNDO) as u16
 }
 
-/// The version of a write by `writer` at `unix_millis`, when `newest` is the newest known
-/// version of the key: larger than that, even if the clock was set back.
+/// Returns the version for a write that `writer` makes at `unix_millis`. The result is higher than `newest`,
+/// the key's newest known version, even if the clock was set back.
 ///
-/// No other writer assigns the same version. A primary may die in the middle of a write; the
-/// next one, which has not seen the write, must not give its own write that version.
+/// Different writers never assign the same version. This matters when a primary dies in the middle of a write:
+/// its successor may not have seen that write, and must not reuse its version for a different value.
 pub fn next_version(unix_millis: i64, newest: i64, writer: u16) -> i64 {
     let least = (unix_millis << BELOW_MILLIS).max(newest + 1);
     let version = least >> WRITER_BITS << WRITER_BITS | i64::from(writer) & !UNDO;
@@ -188,27 +189,27 @@ pub fn next_version(unix_millis: i64, newest: i64, writer: u16) -> i64 {
     }
 }
 
-/// In a version: the entry undoes the write that has the version without this bit.
+/// The version bit that marks a rollback. The same version without this bit is the write being rolled back.
 const UNDO: i64 = 1;
 
-/// The version that undoes the write of that version. No other version is between the two, so a
-/// later write is newer than both.
+/// Returns the version that rolls back the write with `version`. No other version lies between the two, so any
+/// later write is newer than both the write and its rollback.
 pub fn undo_of(version: i64) -> i64 {
     version | UNDO
 }
 
-/// When the entry of this version was written, in milliseconds since 1970 by its writer's
-/// clock, unless versions ran ahead of that.
+/// Returns the timestamp in a version, in milliseconds since 1970. This is the writer's clock at the time of
+/// the write, unless the key's versions had run ahead of that clock.
 pub fn written_at(version: i64) -> i64 {
     version >> BELOW_MILLIS
 }
 
-/// The largest version that a node accepts from others: there is room for millions of later writes.
-/// It does not depend on a clock: what one node accepts, all do, or a write could neither be
-/// finished nor undone.
+/// The highest version that a node accepts from other nodes. It leaves room for millions of later writes.
+/// The limit must not depend on a clock: if only some replicas accepted a version, the write could be neither
+/// committed nor rolled back.
 const MAX_VERSION: i64 = i64::MAX - (1 << 40);
 
-/// Can a write have this version?
+/// Returns true if `version` is in the range that a write may use.
 pub fn is_valid(version: i64) -> bool {
     (1..=MAX_VERSION).contains(&version)
 }
@@ -232,7 +233,7 @@ mod tests {
         const HOUR: i64 = 3_600_000;
         let now = 1_000 * HOUR;
         let mut newest = 0;
-        // Right, ahead, right again, behind: each writer has seen what was written before.
+        // The clock is correct, ahead, correct again, and then behind. Each writer has seen the earlier writes.
         for (writer, clock) in [now, now + HOUR, now + 1, now - HOUR]
             .into_iter()
             .enumerate()

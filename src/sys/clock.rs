@@ -1,19 +1,19 @@
-//! The two clocks: `Instant` for time that passes, `unix_time` for the date.
+//! The two clocks: `Instant` measures elapsed time, and `unix_time` reads the wall clock.
 //!
-//! On Linux the standard library's `Instant` stands still while the machine is suspended. Whoever
-//! measures with it how long ago another node was heard is wrong after the machine wakes, and so
-//! answers with values that were overwritten in the meantime. This one counts a suspend.
+//! On Linux, the standard library's `Instant` stops while the machine is suspended. After waking up, a node
+//! would believe that it had just heard from its peers, and would serve values that were overwritten in the
+//! meantime. The `Instant` in this module keeps counting during a suspend.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A moment by a clock that never steps, and that goes on while the machine is suspended.
+/// A point in time on a monotonic clock that keeps running while the machine is suspended.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub use boot::Instant;
-/// A moment by a clock that never steps.
+/// A point in time on a monotonic clock.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 pub use std::time::Instant;
 
-/// The time since 1970 by the wall clock, which may be wrong and may step. Zero before 1970.
+/// Returns the wall-clock time since 1970, or zero if the clock is set earlier. This clock may be wrong or jump.
 pub fn unix_time() -> Duration {
     #[cfg(feature = "testing")]
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
@@ -23,7 +23,7 @@ pub fn unix_time() -> Duration {
     now.unwrap_or_default()
 }
 
-/// The processor time that this thread has taken.
+/// Returns the CPU time that the calling thread has used.
 pub(crate) fn processor_time() -> Duration {
     #[cfg(feature = "testing")]
     if crate::sys::simulated::kernel::KERNEL.get().is_some() {
@@ -40,13 +40,13 @@ mod boot {
 
     use nix::time::ClockId;
 
-    /// A moment by a clock that never steps, and that goes on while the machine is suspended. It
-    /// is made from the standard library's `Instant` by `into()`, and is used like that.
+    /// A point in time on a monotonic clock that keeps running while the machine is suspended. It is used like
+    /// the standard library's `Instant`, which can be converted to it with `into()`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub struct Instant(Duration);
 
     impl Instant {
-        /// The current moment.
+        /// Returns the current time.
         pub fn now() -> Instant {
             #[cfg(feature = "testing")]
             if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
@@ -56,27 +56,27 @@ mod boot {
             Instant(now.expect("Linux has this clock since 2.6.39").into())
         }
 
-        /// The time since this moment; zero if it is in the future.
+        /// Returns the time since this instant, or zero if the instant is in the future.
         pub fn elapsed(&self) -> Duration {
             Instant::now().saturating_duration_since(*self)
         }
 
-        /// The time from `earlier` to this moment; zero if `earlier` is later.
+        /// Returns the time from `earlier` to this instant, or zero if `earlier` is later.
         pub fn saturating_duration_since(&self, earlier: Instant) -> Duration {
             self.0.saturating_sub(earlier.0)
         }
 
-        /// The time from `earlier` to this moment. None if `earlier` is later.
+        /// Returns the time from `earlier` to this instant, or `None` if `earlier` is later.
         pub fn checked_duration_since(&self, earlier: Instant) -> Option<Duration> {
             self.0.checked_sub(earlier.0)
         }
 
-        /// The moment `time` later. None if there is none.
+        /// Returns this instant plus `time`, or `None` on overflow.
         pub fn checked_add(&self, time: Duration) -> Option<Instant> {
             self.0.checked_add(time).map(Instant)
         }
 
-        /// The moment `time` earlier. None before the machine's start.
+        /// Returns this instant minus `time`, or `None` if that is before the machine booted.
         pub fn checked_sub(&self, time: Duration) -> Option<Instant> {
             self.0.checked_sub(time).map(Instant)
         }

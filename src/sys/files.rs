@@ -1,4 +1,4 @@
-//! Syncs and free space: the calls on files whose results depend on the disk.
+//! The file operations whose results depend on the disk: syncing, and measuring free space.
 
 use std::fs::File;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
 
-/// Makes the bytes and the metadata of a file durable.
+/// Makes the contents and metadata of a file durable.
 pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     #[cfg(feature = "testing")]
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
@@ -15,7 +15,7 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Makes the bytes of a file durable.
+/// Makes the contents of a file durable.
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     #[cfg(feature = "testing")]
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
@@ -24,12 +24,12 @@ pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     sync_all(&File::open(path)?)
 }
 
-/// The bytes that are free on the file system of `path`. No limit if it does not tell.
+/// Returns the free bytes on the file system of `path`. If that cannot be determined, the space is unlimited.
 pub(crate) fn free_bytes(path: &Path) -> u64 {
     #[cfg(feature = "testing")]
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {

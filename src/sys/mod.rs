@@ -1,9 +1,8 @@
-//! `sys`: what a node or a client takes from the system that it runs on: clocks, randomness, threads,
-//! locks, sockets and syncs.
+//! The interface to the operating system: clocks, randomness, threads, locks, sockets and file syncs.
 //!
-//! In a release these are the types of the standard library, parking_lot and arc-swap. With the feature
-//! `testing` they are wrappers (`simulated`) that call a simulator if the process has one. A thread
-//! that waited in any other way would stop the simulation, so `.ci/clippy.toml` forbids that.
+//! In a release build, these are the types from the standard library, parking_lot and arc-swap. With the
+//! `testing` feature, they are wrappers (in `simulated`) that call the simulator if the process has one. A
+//! thread that blocked in any other way would stall the simulation, so `.ci/clippy.toml` forbids the originals.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

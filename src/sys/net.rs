@@ -1,4 +1,4 @@
-//! What is done with sockets beyond the methods of the standard library.
+//! Socket operations that the standard library does not provide.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
@@ -10,21 +10,21 @@ use nix::libc::linger;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, Backlog, MsgFlags, sockopt};
 
-/// The addresses of a host. Blocks while a name is looked up.
+/// Returns the addresses of a host. Blocks during the name lookup.
 pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok((host, port).to_socket_addrs()?.collect())
 }
 
-/// Listens at an address.
+/// Listens on `address`.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
-    // The standard library queues 128 connections. A host retries beyond that after a
-    // second, which is longer than gossip waits.
+    // The standard library's backlog holds only 128 connections. When it is full, the connecting host retries
+    // after one second, which is longer than the gossip timeout.
     socket::listen(&listener, Backlog::MAXCONN)?;
     Ok(listener)
 }
 
-/// Sends as many bytes as the kernel takes without blocking. Returns how many.
+/// Sends as many bytes as the kernel accepts without blocking, and returns their number.
 pub fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     match socket::send(stream.as_raw_fd(), bytes, flags) {
@@ -33,20 +33,20 @@ pub fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
-/// When the stream is closed, the kernel resets it and drops what it has not sent.
+/// Makes the kernel reset the connection and discard unsent data when the stream is closed.
 pub fn reset_on_close(stream: &TcpStream) {
     let reset = linger {
         l_onoff: 1,
         l_linger: 0,
     };
-    // It may be closed already.
+    // Errors are ignored, because the connection may already be closed.
     let _ = socket::setsockopt(stream, sockopt::Linger, &reset);
 }
 
-/// Blocks until a stream can be read, for `timeout` at most. Returns for each whether it can.
+/// Blocks until one of the streams is readable or `timeout` has passed. Returns whether each stream is readable.
 ///
 /// # Errors
-/// `Interrupted` by a signal; the kernel has no memory.
+/// Fails with `Interrupted` if a signal arrives. It also fails if the kernel is out of memory.
 pub fn wait_readable<'a>(
     streams: impl Iterator<Item = &'a TcpStream>,
     timeout: Duration,

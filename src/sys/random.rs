@@ -1,10 +1,10 @@
-//! Random bits that no other process has, also if that is a copy of this one.
+//! Provides random bits that are unique to this process, even after a fork or a virtual machine clone.
 
-/// 128 random bits of the kernel. Never from a store in this process: a child of `fork()` would have
-/// that too, and so would a virtual machine that is copied while it runs.
+/// Returns 128 random bits from the kernel. They never come from a generator inside the process, because a
+/// forked child or a cloned virtual machine would inherit its state and produce the same bits.
 ///
 /// # Panics
-/// If the kernel has none: then TLS cannot work either.
+/// Panics if the kernel cannot provide random bytes. TLS cannot work in that case either.
 pub(crate) fn random_bits() -> u128 {
     #[cfg(feature = "testing")]
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {

@@ -1,8 +1,8 @@
-//! Waiting for a condition until a moment by this library's clock.
+//! Waits on a condition variable with a deadline on this library's clock.
 
 use super::{Condvar, Instant, MutexGuard};
 
-/// Waits while `is_waiting` is true, until `deadline` at most. Returns whether it became false.
+/// Waits until `is_waiting` returns false or `deadline` passes. Returns true if `is_waiting` became false.
 pub(crate) fn wait_while<T>(
     changed: &Condvar,
     guard: &mut MutexGuard<'_, T>,

@@ -1,7 +1,7 @@
-//! `Ballast`: room that a node holds, and gives back when another program has taken all the rest.
+//! `Ballast`: disk space that a node holds in reserve, and releases when another process fills the disk.
 //!
-//! Writes that were accepted just before then still reach the disk, and deletions go on. The file has
-//! no name, so it ends with the process.
+//! The released space lets already accepted writes reach the disk, and keeps deletions working. The ballast
+//! file is unlinked, so it disappears when the process exits.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,10 +9,10 @@ use std::path::Path;
 
 use crate::sys::free_bytes;
 
-/// The bytes that are held.
+/// The size of the ballast file, in bytes.
 const SIZE: u64 = 8 << 20;
 
-/// Room on the file system of a database.
+/// Space that is held in reserve on the database's file system.
 #[derive(Default)]
 pub(super) enum Ballast {
     #[default]
@@ -20,13 +20,13 @@ pub(super) enum Ballast {
     Held {
         _file: File,
     },
-    /// The file system cannot allocate room in advance.
+    /// The file system cannot preallocate space.
     Unavailable,
 }
 
 impl Ballast {
-    /// Takes the room if there is plenty, or gives it back if there is no other. Returns the free
-    /// bytes, with those that it holds.
+    /// Allocates the ballast if there is plenty of space, and releases it if the disk is almost full. Returns
+    /// the number of free bytes, counting the ballast as free.
     pub fn adjust(&mut self, database: &Path) -> u64 {
         let free = free_bytes(database);
         match self {

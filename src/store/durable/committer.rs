@@ -1,15 +1,18 @@
-//! `Disk`: brings changes to disk, many in one sync.
+//! `Disk`: writes changes to disk with group commit, so that many changes share one sync.
 //!
-//! One thread takes all changes that wait, appends them as one batch, syncs once, and wakes those
-//! that wait for them. While it syncs, the next batch gathers.
+//! One thread takes all queued changes, appends them as one batch, syncs once, and wakes the threads that are
+//! waiting for them. The next batch accumulates during the sync.
 //!
-//! The disk is the shadow of the table. Threads append in any order, so a change is left out if the disk
-//! has a newer row of its key. That is looked up only if a newer entry is in the table or is being written.
+//! The disk mirrors the table. Threads can queue their changes in any order, so a change is skipped if the
+//! disk already has a newer row for its key. The committer looks that row up only if a newer entry is in the
+//! table or is being written.
 //!
-//! A write or a sync that fails ends the node. It is never repeated: what the system has dropped
-//! after a failed sync would seem to be on disk. A disk that does not answer for long ends the node
-//! as well: its network goes on without it. So that a full disk does not end the node, changes are
-//! refused before they come here ([`room`](super::room)), and a batch that does not fit waits.
+//! If a write or a sync fails, the node exits. The operation is never retried, because the kernel drops the
+//! data after a failed sync, and a second sync would wrongly report success. The node also exits if the disk
+//! stops responding for a long time, and the cluster continues without it.
+//!
+//! A full disk should not make the node exit. Changes are therefore refused before they are queued (see
+//! [`room`](super::room)), and a batch that does not fit waits for space.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,51 +31,52 @@ use crate::refusal::StoreError;
 use crate::store::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
 
-/// The most bytes that wait. Who appends more waits until they are less.
+/// The maximum size of the queue, in bytes. While the queue is larger, `append` blocks.
 const MAX_WAITING: usize = 64 * 1024 * 1024;
 
-/// A disk that has not answered for so long never will.
+/// A disk that has not responded for this long is considered failed.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// It is given up after so many looks in that time, so that a pause of this process counts as one.
+/// The wait for the disk is divided into this many timeouts. A long pause of the whole process then counts as
+/// only one timeout, and is not mistaken for a disk failure.
 const LOOKS: u32 = 30;
 
-/// The most time between two looks at the free space.
+/// The maximum time between two checks of the free space.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most time between two syncs with [`SyncMode::Interval`].
+/// The maximum time between two syncs with [`SyncMode::Interval`].
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The version of the newest entry of a key that is in the table or is being written. 0 for none.
+/// Returns the version of a key's newest entry that is in the table or is being written, or 0 if there is none.
 pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
 
-/// Names a place in the order of changes, to wait for.
+/// A position in the sequence of changes. Pass it to [`Disk::wait`] to wait until that change is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Receipt(u64);
 
 impl Receipt {
-    /// Later than all others.
+    /// A receipt that comes after all other receipts.
     pub const LAST: Receipt = Receipt(u64::MAX);
 }
 
-/// Brings changes to disk, or does nothing where there is no directory. Shared by threads.
+/// Writes changes to disk, or does nothing if the node has no data directory. It is shared between threads.
 #[derive(Default)]
 pub struct Disk(Option<Arc<Committer>>);
 
-/// What a disk has done and has still to do.
+/// Statistics about a disk's completed and queued work.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiskStats {
-    /// Syncs.
+    /// The number of syncs.
     pub syncs: u64,
-    /// The time that they took.
+    /// The total time spent in syncs, in nanoseconds.
     pub sync_nanos: u64,
-    /// Bytes of changes that were written, without what the engine adds.
+    /// The bytes of changes written, not counting the engine's overhead.
     pub written: u64,
-    /// Bytes of changes that wait.
+    /// The bytes of changes that are waiting to be written.
     pub waiting: u64,
-    /// Bytes of the file system that were free at the last look.
+    /// The free bytes on the file system at the last check.
     pub free: u64,
-    /// Values are refused while fewer are free.
+    /// New values are refused while fewer than this many bytes are free.
     pub reserve: u64,
 }
 
@@ -82,19 +86,19 @@ struct Committer {
     sync: SyncMode,
     patience: Duration,
     newest: Box<Newest>,
-    /// Held to add or to take changes, never while they are written.
+    /// Locked to add or take changes, but never while they are being written.
     queue: Mutex<Queue>,
-    /// Notified when there is something to do.
+    /// Wakes the committer thread when there is work.
     appended: Condvar,
-    /// Notified when changes are on disk, and when that has failed.
+    /// Wakes waiting threads when changes have reached the disk, or when the disk has failed.
     committed: Condvar,
-    /// Why nothing comes to disk any more.
+    /// The reason why the disk has failed. Once it is set, waiting for a change fails.
     failure: OnceLock<String>,
-    /// Bytes that were appended here, and not to the engine.
+    /// The bytes that have been queued but not yet passed to the engine.
     waiting: AtomicU64,
-    /// What there is room for. Held briefly.
+    /// Decides which changes there is space for. Locked only briefly.
     budget: Mutex<Budget>,
-    /// What was done so far. Held briefly.
+    /// The statistics so far. Locked only briefly.
     stats: Mutex<DiskStats>,
 }
 
@@ -102,22 +106,22 @@ struct Committer {
 struct Queue {
     changes: Vec<Change>,
     bytes: usize,
-    /// The last change that was appended, and the last one that is on disk.
+    /// `last` is the latest queued change, and `done` is the latest change that is on disk.
     last: Receipt,
     done: Receipt,
-    /// Somebody waits for a sync.
+    /// True if a caller is waiting for a sync.
     must_sync: bool,
     is_closed: bool,
-    /// The thread has ended: what is not on disk never will be.
+    /// True once the committer thread has exited, after which no further change reaches the disk.
     is_over: bool,
 }
 
 impl Disk {
-    /// Starts the committer's thread for the engine, whose files are at `path`, and which may take
-    /// as long as `patience` for a batch.
+    /// Starts the committer thread for `engine`, whose files are at `path`. The disk is considered failed if
+    /// a batch takes longer than `patience`.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// Fails if the thread cannot be started.
     pub fn start(
         engine: Arc<dyn Engine>,
         path: &Path,
@@ -151,12 +155,12 @@ impl Disk {
         Ok(Disk(Some(committer)))
     }
 
-    /// Is there a directory?
+    /// Returns true if the node has a data directory.
     pub fn is_durable(&self) -> bool {
         self.0.is_some()
     }
 
-    /// What it has done; None where there is no directory. Never blocks for long.
+    /// Returns the statistics, or `None` if the node has no data directory. Never blocks for long.
     pub fn stats(&self) -> Option<DiskStats> {
         let committer = self.0.as_ref()?;
         let Room { free, reserve } = committer.budget.lock().room;
@@ -168,12 +172,12 @@ impl Disk {
         })
     }
 
-    /// Why changes cannot be brought to disk any more, if they cannot. Never blocks.
+    /// Returns the reason why the disk has failed, or `None` if it is working. Never blocks.
     pub fn failure(&self) -> Option<&String> {
         self.0.as_ref()?.failure.get()
     }
 
-    /// Adds changes. Blocks only while very many wait, until the disk is given up at most.
+    /// Queues changes for writing. Blocks only while the queue is full, and at most until the disk fails.
     pub fn append(&self, changes: impl IntoIterator<Item = Change>) -> Receipt {
         let Some(committer) = &self.0 else {
             return Receipt::default();
@@ -185,26 +189,26 @@ impl Disk {
         }
     }
 
-    /// Waits until that change is on disk. False if it is not and never will be. Blocks for a sync
-    /// or two, until the disk is given up at most.
+    /// Waits until the change with this receipt is on disk, which normally takes one or two syncs. Returns
+    /// false if the disk fails or is closed first.
     pub fn wait(&self, receipt: Receipt) -> bool {
         let is_waiting = |queue: &Queue| queue.done < receipt;
         let mut committer = self.0.iter();
         committer.all(|disk| disk.wait_while(&mut disk.queue.lock(), is_waiting))
     }
 
-    /// Syncs all that was appended before, whatever the mode. False if that fails. Blocks for a
-    /// sync or two.
+    /// Syncs all changes queued so far, regardless of the sync mode. Blocks for one or two syncs, and returns
+    /// false if the disk fails.
     pub fn sync(&self) -> bool {
         let committer = self.0.as_ref();
         let receipt = committer.map(|committer| committer.append(Vec::new(), true));
         self.wait(receipt.unwrap_or_default())
     }
 
-    /// Is there room for that? Never blocks for long.
+    /// Checks that the disk has space for `need`. Never blocks for long.
     ///
     /// # Errors
-    /// The disk is full.
+    /// Fails if the disk is full.
     pub fn check_room(&self, need: Need) -> Result<(), StoreError> {
         let Some(committer) = &self.0 else {
             return Ok(());
@@ -214,13 +218,13 @@ impl Disk {
         is_accepted.then_some(()).ok_or_else(|| committer.refusal())
     }
 
-    /// Why values are refused, if the disk is full. Never blocks for long.
+    /// Returns the refusal that writes receive if the disk is full, or else `None`. Never blocks for long.
     pub fn full(&self) -> Option<StoreError> {
         let committer = self.0.as_ref().filter(|disk| disk.budget.lock().is_full)?;
         Some(committer.refusal())
     }
 
-    /// Brings all changes to disk and ends the thread. Blocks until the disk is given up at most.
+    /// Writes all queued changes and stops the committer thread. Blocks until that is done or the disk fails.
     pub fn close(&self) {
         if let Some(committer) = &self.0 {
             committer.queue.lock().is_closed = true;
@@ -244,7 +248,7 @@ impl Committer {
         queue.last
     }
 
-    /// Waits while the queue is like that. False if the disk cannot be used any more.
+    /// Waits while `is_waiting` is true. Returns false if the disk fails or is closed first.
     fn wait_while(
         &self,
         queue: &mut MutexGuard<'_, Queue>,
@@ -261,8 +265,10 @@ impl Committer {
             if looks == LOOKS {
                 let (path, patience) = (self.path.display(), self.patience);
                 let reason = match self.budget.lock().room.fits(self.waiting.load(Relaxed)) {
-                    true => format!("the disk of {path} has not answered for {patience:?}"),
-                    false => format!("the disk of {path} has had no room at all for {patience:?}"),
+                    true => format!("the disk of {path} has not responded for {patience:?}"),
+                    false => {
+                        format!("the disk of {path} has been completely full for {patience:?}")
+                    }
                 };
                 self.failure.get_or_init(|| reason);
                 self.committed.notify_all();
@@ -271,9 +277,10 @@ impl Committer {
         !is_waiting(queue)
     }
 
-    /// Ends all waits: nothing comes to disk any more.
+    /// Marks the disk as failed, and wakes all waiting threads.
     fn fail(&self, reason: String) {
         self.failure.get_or_init(|| reason);
+        // Taking the lock ensures that no thread is between checking for a failure and starting to wait.
         drop(self.queue.lock());
         self.committed.notify_all();
     }
@@ -315,7 +322,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Waits for changes until that time at most, and takes all of them.
+    /// Waits until there are changes or `until` has passed, and then takes the whole queue.
     fn take(&self, until: Instant) -> Queue {
         let mut queue = self.queue.lock();
         let is_idle = |queue: &mut Queue| queue.last == queue.done && !queue.is_closed;
@@ -329,7 +336,7 @@ impl Committer {
         std::mem::replace(&mut queue, rest)
     }
 
-    /// The changes that have an effect: the last one of each key, unless the disk has a newer row.
+    /// Keeps only the newest change for each key, and drops that too if the disk already has a newer row.
     fn effective(&self, mut changes: Vec<Change>) -> io::Result<Vec<Change>> {
         let newest = |change: &Change| (self.newest)(change.table_key());
         changes.retain(|change| change.row.is_some() || newest(change) == 0);
@@ -345,26 +352,29 @@ impl Committer {
         Ok(effective)
     }
 
-    /// Waits until a batch of so many bytes fits, or those that wait for it give the disk up.
+    /// Waits until a batch of `bytes` fits on the disk, or until a waiting thread declares the disk failed.
     fn wait_for_room(&self, bytes: u64) -> io::Result<()> {
         while !self.look()?.fits(bytes) && bytes > 0 {
             if self.failure.get().is_some() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            // What was appended before does not wait for its sync meanwhile.
+            // Sync earlier batches now, so that the wait for space does not delay their durability.
             self.engine.sync()?;
             thread::sleep(LOOK_INTERVAL);
         }
         Ok(())
     }
 
-    /// Asks the engine for its room.
+    /// Checks the free space, and logs a warning when the disk becomes full or has space again.
     fn look(&self) -> io::Result<Room> {
         let room = self.engine.room()?;
         let has_changed = self.budget.lock().update(room);
         match has_changed {
             true if room.lack() > 0 => warn!("{}", self.refusal()),
-            true => warn!("the disk of {} has room again", self.path.display()),
+            true => warn!(
+                "the disk of {} has room again, so writes are accepted",
+                self.path.display()
+            ),
             false => (),
         }
         Ok(room)
@@ -374,7 +384,7 @@ impl Committer {
         let (path, lack) = (self.path.display(), self.budget.lock().room.lack());
         let lack = lack.max(self.waiting.load(Relaxed)).div_ceil(1 << 20);
         StoreError::disk_full(format!(
-            "the disk of {path} {IS_FULL} until there is room ({lack} MiB more)"
+            "the disk of {path} {IS_FULL} until another {lack} MiB are free"
         ))
     }
 }

@@ -1,19 +1,21 @@
-//! Looks for damage that fjall passes over, before fjall opens its files.
+//! Detects corruption that fjall would ignore. The checks run before fjall opens its files.
 //!
-//! **Manifests.** The file `current` of a keyspace names the list of its tables, with a checksum that
-//! fjall writes and does not compare.
+//! **Manifests.** In each keyspace, the file `current` names the manifest, which lists the keyspace's tables.
+//! It also holds the manifest's checksum, which fjall writes but never verifies.
 //!
-//! **Journals.** Fjall takes the first batch of a journal that it cannot read for its torn end, and drops all that
-//! follows, or does not open at all. Where every batch is synced before the next one is appended, a
-//! power cut can tear only the last one. So a batch that can be read behind one that cannot shows
-//! damage, which must not pass in silence; without one, the rest is dropped here, and told. Where
-//! batches are synced at intervals, a power cut can tear any since the last sync, so only a batch before
-//! the [`SyncMark`] shows damage.
+//! **Journals.** Fjall treats the first unreadable batch in a journal as a torn write at the end. It then
+//! either drops everything after that batch or fails to open. This module tells a torn write from corruption:
 //!
-//! A journal is a sequence of batches, then zeros. A batch is a start (a tag, the number of its items,
-//! its sequence number), its items, and an end (a tag, the checksum of the items, a mark). These are
-//! fjall's, of its format 3. A database of another format is refused before anything else is read.
-//! To move to another, read both here, and raise the format of the [directory](super::directory).
+//! * If every batch is synced before the next is appended, a power cut can tear only the last batch. A
+//!   readable batch after an unreadable one therefore proves corruption, which must be reported. If no
+//!   readable batch follows, the torn end is truncated and a warning is logged.
+//! * If batches are synced at intervals, a power cut can tear any batch since the last sync. A readable batch
+//!   after an unreadable one then proves corruption only if it precedes the [`SyncMark`].
+//!
+//! A journal is a sequence of batches, followed by zeros. A batch has a header (a tag, the item count and a
+//! sequence number), its items, and a trailer (a tag, the checksum of the items and a marker). These layouts
+//! belong to fjall's format 3, and a database in any other format is refused before anything else is read. To
+//! move to a new fjall format, support both here and raise the format of the [directory](super::directory).
 
 use std::fs::{self, File};
 use std::io;
@@ -27,10 +29,10 @@ use super::journal::journals;
 use crate::plural::counted;
 use crate::sys::{sync_all, sync_data};
 
-/// The directory of the keyspaces.
+/// The directory that contains the keyspaces.
 const KEYSPACES: &str = "keyspaces";
 
-/// In a keyspace, the directory of its tables.
+/// The directory inside a keyspace that contains its tables.
 pub const TABLES: &str = "tables";
 
 const START: u8 = 1;
@@ -38,34 +40,38 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 
-/// The end of a batch, and all of the file `version`: three letters and the format.
+/// The marker that ends every batch: three letters and the format number. The file `version` contains the
+/// same bytes.
 const MARK: &[u8] = b"FJL\x03";
 
-/// Bytes of a start after its tag, and of an item before its key.
+/// The length of a batch header after its tag, and the length of an item's header before its key.
 const START_LENGTH: usize = 12;
 const ITEM_HEAD: usize = 20;
 
-/// A file beside a database with a sequence number: all batches before it were synced. It may be behind,
-/// missing or unreadable. Then less damage is found, so no error in writing it matters.
+/// A file next to the database that holds a sequence number. All batches before that number have been synced.
+///
+/// The file may be out of date, missing or unreadable. That only means that less corruption is detected, so
+/// errors in writing it are ignored.
 pub struct SyncMark(File);
 
 impl SyncMark {
     const EXTENSION: &str = "synced";
 
-    /// Marks a database that was opened just now.
+    /// Creates the mark for a database that has just been opened.
     pub fn create(database: &Path, sequence: u64) -> Option<SyncMark> {
         let mark = SyncMark(File::create(database.with_extension(Self::EXTENSION)).ok()?);
         mark.reset(sequence);
         Some(mark)
     }
 
-    /// Sets it durably: a database that is opened again may go on with smaller numbers.
+    /// Sets the mark and syncs it. The sync is needed because a reopened database may continue with lower
+    /// sequence numbers, for which the old mark would be too high.
     pub fn reset(&self, sequence: u64) {
         self.advance(sequence);
         let _ = sync_data(&self.0);
     }
 
-    /// Moves it forward after a sync.
+    /// Advances the mark after the journal has been synced.
     pub fn advance(&self, sequence: u64) {
         let checked = [sequence, !sequence].map(u64::to_be_bytes);
         let _ = self.0.write_all_at(checked.as_flattened(), 0);
@@ -78,12 +84,12 @@ impl SyncMark {
     }
 }
 
-/// Checks the format, the manifests and the journals of a database, and then drops a torn end.
-/// `is_synced`: every batch was synced before the next one was appended. False if its creation was not
-/// completed.
+/// Checks the format, manifests and journals of a database, and truncates a torn write at the end. Pass true
+/// for `is_synced` if every batch was synced before the next was appended. Returns false if the database was
+/// only partly created and holds no entries.
 ///
 /// # Errors
-/// A file is damaged, of another format, or cannot be read or cut.
+/// Fails if a file is damaged, has an unsupported format, or cannot be read or truncated.
 pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
     let version = database.join("version");
     let mut lacking = (!check_version(&version)?).then_some(version);
@@ -96,7 +102,8 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
         }
     }
     let journals = journals(database)?;
-    // Fjall would make these again. It has a keyspace of its own beside that of the rows.
+    // Fjall would silently recreate missing keyspaces and journals. There must be two keyspaces: fjall's
+    // internal one, and the one for our rows.
     lacking = lacking.or((keyspaces < 2).then(|| database.join(KEYSPACES)));
     lacking = lacking.or(journals.is_empty().then(|| database.join("*.jnl")));
     if let Some(lacking) = lacking {
@@ -115,7 +122,7 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
         false => SyncMark::read(database).unwrap_or(0),
     };
     for (index, (_, path)) in journals.iter().enumerate() {
-        // The others were synced when they were full.
+        // Only the last journal can be torn, because the earlier ones were synced when they filled up.
         check_journal(path, synced, index + 1 == journals.len())?;
     }
     Ok(true)
@@ -125,12 +132,13 @@ pub fn damaged(file: &Path) -> io::Error {
     io::Error::other(format!("{} is damaged or missing", file.display()))
 }
 
-/// Is the file complete? Fjall writes it last when it creates a database.
+/// Returns true if the file `version` is complete. Fjall writes this file last when it creates a database.
 fn check_version(file: &Path) -> io::Result<bool> {
     match &fs::read(file).unwrap_or_default()[..] {
         MARK => Ok(true),
         [b'F', b'J', b'L', format @ 1..=u8::MAX, ..] => Err(io::Error::other(format!(
-            "{} has format {format}; this version reads format {}: use the one that wrote it",
+            "{} has format {format}, but this version only reads format {}; use the version that \
+             wrote the file",
             file.display(),
             MARK[3]
         ))),
@@ -138,13 +146,14 @@ fn check_version(file: &Path) -> io::Result<bool> {
     }
 }
 
-/// Checks the manifest of a keyspace. Does it have tables?
+/// Verifies the manifest of a keyspace. Returns true if the keyspace has tables.
 fn check_keyspace(keyspace: &Path) -> io::Result<bool> {
     let tables = fs::read_dir(keyspace.join(TABLES));
     let has_tables = tables.is_ok_and(|mut tables| tables.next().is_some());
-    // The number of the list, its checksum, and the kind of that.
+    // The file `current` holds the manifest's number, its checksum, and the checksum type.
     let current = match fs::read(keyspace.join("current")) {
-        // Its creation was not completed. Fjall removes such a keyspace, also one with tables.
+        // The keyspace was only partly created. Fjall removes any keyspace without `current`, even one that has
+        // tables, so a missing file is accepted only if there are no tables.
         Err(_) if !has_tables => return Ok(false),
         current => current.unwrap_or_default(),
     };
@@ -161,7 +170,8 @@ fn check_keyspace(keyspace: &Path) -> io::Result<bool> {
     }
 }
 
-/// The batches before the sequence number `synced` were synced, and all that precedes them.
+/// Checks one journal. Every batch with a sequence number below `synced` is known to have been synced, along
+/// with everything before it in the file.
 fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let mut at = 0;
@@ -172,7 +182,7 @@ fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
     if rest.is_empty() {
         return Ok(());
     }
-    // What begins where another batch has ended, or may have.
+    // Look for a readable batch after the unreadable one. It can only start right after an end marker.
     let ends = rest.windows(MARK.len()).enumerate();
     let mut ends = ends.filter(|(_, bytes)| *bytes == MARK);
     let next = ends.find_map(|(end, _)| batch(&rest[end + MARK.len()..]));
@@ -183,13 +193,13 @@ fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
         )));
     }
     let dropped = counted(rest.len(), "byte");
-    warn!("{path_shown}: dropped {dropped} of an incomplete write at its end");
+    warn!("dropped {dropped} of an incomplete write at the end of {path_shown}");
     let file = File::options().write(true).open(path)?;
     file.set_len(at as u64)?;
     sync_all(&file)
 }
 
-/// These bytes without the zeros at their end, of which a new journal has 64 MiB.
+/// Strips the trailing zeros from `bytes`. A new journal is preallocated with 64 MiB of zeros.
 fn without_zeros(mut bytes: &[u8]) -> &[u8] {
     for zeros in [&[0; 4096][..], &[0]] {
         while let Some(rest) = bytes.strip_suffix(zeros) {
@@ -199,8 +209,8 @@ fn without_zeros(mut bytes: &[u8]) -> &[u8] {
     bytes
 }
 
-/// The length and the sequence number of the batch at the start of these bytes. None if there is none
-/// that is complete.
+/// Returns the length and sequence number of the batch at the start of `bytes`, or `None` if there is no
+/// complete, valid batch.
 fn batch(bytes: &[u8]) -> Option<(usize, u64)> {
     let mut rest = bytes;
     let mut take = |count: usize| {

@@ -1,15 +1,15 @@
-//! `Database`: an open fjall database, and the room that its work takes.
+//! `Database`: wraps an open fjall database, and estimates the disk space that its background work needs.
 //!
-//! This file relies on how fjall 3.1 works inside, and on methods that it leaves out of its
-//! documentation. `Cargo.toml` pins that version; read these points again in the source of another.
+//! This file relies on the internals of fjall 3.1, and on some of its undocumented methods. `Cargo.toml` pins
+//! that version. Before you upgrade, check these assumptions against the new source:
 //!
-//! * One worker seals a full memtable, flushes it to a table, and then merges tables once. So without
-//!   writes nothing is merged, and a deletion frees nothing. While the worker merges, the memtable and
-//!   the journal grow without a limit.
-//! * A journal is removed at a flush, when it has 64 MB. It is synced before the next one is begun.
-//! * A merge writes its output beside its input. Rows are ordered by md5, so the input may be all
-//!   tables. It is removed only when the next memtable is sealed.
-//! * After any error of the worker or the journal the database is *poisoned* until it is opened again.
+//! * A single worker seals a full memtable, flushes it to a table, and then runs one merge (compaction).
+//!   Without writes nothing is merged, so a deletion alone frees no space. While the worker is merging, the
+//!   memtable and the journal can grow without limit.
+//! * A journal is removed during a flush, once it has reached 64 MB. It is synced before the next one starts.
+//! * A merge writes its output while its input still exists. Rows are ordered by md5, so the input may be all
+//!   tables. The input is removed only when the next memtable is sealed.
+//! * After any error in the worker or the journal, the database is *poisoned* until it is reopened.
 
 use std::fs;
 use std::path::Path;
@@ -23,49 +23,50 @@ use super::damage::TABLES;
 use super::row::Change;
 use crate::sys::{Instant, Mutex, free_bytes, thread};
 
-/// Bytes of blocks that are kept in memory. No request reads rows.
+/// The size of the block cache, in bytes. It is small because requests are served from memory.
 const CACHE: u64 = 4 << 20;
 
-/// The smallest limit that fjall takes for its journals.
+/// The limit on the total size of the journals. This is the smallest limit that fjall accepts.
 const JOURNALS: u64 = 64 << 20;
 
-/// Files that are kept open.
+/// The maximum number of files that fjall keeps open.
 const OPEN_FILES: usize = 64;
 
-/// Bytes of a block: rows are read one after the other.
+/// The block size in bytes. Large blocks are efficient because rows are read sequentially.
 const BLOCK: u32 = 16 * 1024;
 
-/// Bytes of a table that a merge writes, as in fjall's own merges.
+/// The target size of a table written by a merge, in bytes. Fjall's own merges use the same size.
 const TABLE: u64 = 64 << 20;
 
-/// The most bytes that a table adds to a row.
+/// The maximum overhead of one row in a table, in bytes.
 const ROW_OVERHEAD: u64 = 24;
 
-/// Batches after which a full memtable is sealed without the worker.
+/// After this many batches have found the memtable full, `append` seals it without waiting for the worker.
 const MAX_REQUESTS: u32 = 128;
 
-/// With more sealed memtables fjall stops the writer.
+/// Fjall blocks the writer if there are more sealed memtables than this.
 const MAX_SEALED: usize = 3;
 
-/// How long a merge of all tables waits for the worker, and the pause between two looks at it.
+/// How long a full merge waits for the worker to become idle, and how often it checks.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(10);
 const WORKER_POLL: Duration = Duration::from_millis(20);
 
-/// An open database. A cheap handle; it is closed with the last one.
+/// A handle to an open database. Cloning it is cheap, and the database closes when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Database {
     pub rows: Keyspace,
     database: fjall::Database,
     memtable: u64,
-    /// Without one, changes stay in the journal and in memory, and take no further room.
+    /// Without a worker, changes stay in the journal and in memory, and take no other disk space.
     pub has_worker: bool,
-    /// The batches that have found the memtable full. Held while a batch is appended, so that none is
-    /// split between two memtables; and while a scan begins, so that its tables are not removed.
+    /// Counts the batches that have found the memtable full. The lock is held while a batch is appended, so
+    /// that no batch is split between two memtables. It is also held while a scan starts, so that the tables
+    /// that the scan needs are not removed.
     requests: Arc<Mutex<u32>>,
 }
 
 impl Database {
-    /// Opens or creates it. Panics on some kinds of damage.
+    /// Opens or creates the database at `path`. Fjall panics on some kinds of corruption.
     pub fn open(path: &Path, memtable: u64, has_worker: bool) -> Result<Database> {
         let database = fjall::Database::builder(path)
             .cache_size(CACHE)
@@ -101,9 +102,10 @@ impl Database {
         }
         let mut requests = self.requests.lock();
         batch.durability(Some(PersistMode::Buffer)).commit()?;
-        // Each batch that finds the memtable full sends the worker a request to seal it, and to do so
-        // the worker sends itself a message. If the requests have filled its queue of 1,000, it waits
-        // for itself for ever. Those for a memtable that was sealed here it only drops.
+        // Every batch that finds the memtable full asks the worker to seal it. To seal it, the worker sends a
+        // message to its own queue, which holds 1,000 messages. If the requests have filled that queue, the
+        // worker deadlocks. Sealing the memtable here prevents this, because the worker simply discards
+        // requests for a memtable that is already sealed.
         let is_full = self.has_worker && self.rows.tree.active_memtable().size() > self.memtable;
         *requests = if is_full { *requests + 1 } else { 0 };
         if *requests >= MAX_REQUESTS && self.rows.sealed_memtable_count() < MAX_SEALED {
@@ -113,28 +115,28 @@ impl Database {
         Ok(())
     }
 
-    /// The row of that key. May read a block of each table.
+    /// Returns the row for `key`. This may read one block from every table.
     pub fn row(&self, key: &[u8]) -> Result<Option<fjall::UserValue>> {
         let _no_table_is_removed = self.requests.lock();
         self.rows.get(key)
     }
 
-    /// Fails if it is poisoned.
+    /// Fails if the database is poisoned.
     pub fn check(&self) -> Result<()> {
         self.database.persist(PersistMode::Buffer)
     }
 
-    /// Larger than the sequence numbers of all batches so far, and not than that of a later one.
+    /// Returns a sequence number that is higher than all batches so far, and no higher than any later batch.
     pub fn sequence(&self) -> u64 {
         self.database.seqno()
     }
 
-    /// The bytes that a flush of the memtables and then a merge of all tables write at most.
+    /// Returns an upper bound on the bytes written by flushing the memtables and then merging all tables.
     pub fn work(&self) -> u64 {
         self.rows.disk_space() + 2 * self.rows.tree.version_memtable_size_sum()
     }
 
-    /// Of those, the bytes that a flush or a merge in progress has written.
+    /// Returns how many of the bytes in [`work`](Database::work) a running flush or merge has already written.
     pub fn work_done(&self) -> u64 {
         let files = fs::read_dir(self.rows.path().join(TABLES)).into_iter();
         let files = files
@@ -144,15 +146,15 @@ impl Database {
         bytes.saturating_sub(self.rows.disk_space())
     }
 
-    /// Removes the tables that have been merged. Fjall keeps them for snapshots, which are not used.
+    /// Removes the input tables of completed merges. Fjall keeps them for snapshots, which we do not use.
     pub fn remove_merged(&self) -> Result<()> {
         let _no_scan_begins = self.requests.lock();
         let mut versions = self.rows.tree.get_version_history_lock();
         Ok(versions.maintenance(self.rows.path(), self.sequence())?)
     }
 
-    /// Drops the rows that were overwritten or deleted, by a merge of all tables. False if there is no
-    /// room for the other rows, or the worker is busy. Blocks while all rows are read and written.
+    /// Merges all tables, which drops overwritten and deleted rows. Returns false if there is no space for the
+    /// live rows, or if the worker is busy. Blocks while all rows are read and rewritten.
     pub fn merge_all(&self) -> Result<bool> {
         let tree = &self.rows.tree;
         let (stored, mut count, mut bytes) = (tree.approximate_len(), 0, 0);
@@ -177,17 +179,17 @@ impl Database {
         Ok(true)
     }
 
-    /// Brings the memtable into a table. False if the worker is busy.
+    /// Flushes the memtable to a table. Returns false if the worker is busy.
     fn flush(&self) -> Result<bool> {
         if self.has_worker {
-            // Only its flushes remove journals.
+            // Let the worker do the flush, because only its flushes remove old journals.
             return Ok(self.wait_for_worker()? && {
                 self.rows.rotate_memtable()?;
                 self.wait_for_worker()?
             });
         }
         let (tree, appending) = (&self.rows.tree, self.requests.lock());
-        // A table must have nothing that the journal may lose.
+        // Sync the journal first, so that a table never holds a row that the journal could still lose.
         self.database.persist(PersistMode::SyncData)?;
         tree.rotate_memtable();
         drop(appending);
@@ -195,7 +197,7 @@ impl Database {
         Ok(true)
     }
 
-    /// Waits until the worker neither flushes nor merges. False if that takes long.
+    /// Waits until the worker is neither flushing nor merging. Returns false on a timeout.
     fn wait_for_worker(&self) -> Result<bool> {
         let deadline = Instant::now() + WORKER_TIMEOUT;
         while Instant::now() < deadline {
@@ -220,7 +222,7 @@ mod tests {
     #[test]
     fn a_worker_that_was_busy_for_thousands_of_batches_goes_on() {
         let directory = tempfile::tempdir().unwrap();
-        // To close it would wait for a worker that hangs.
+        // If the test fails, closing the database would wait forever for the deadlocked worker.
         let database = ManuallyDrop::new(Database::open(directory.path(), 1_000, true).unwrap());
         let row = Some(b"row".to_vec());
         let changes = [Change {

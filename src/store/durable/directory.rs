@@ -1,20 +1,21 @@
-//! `Directory`: the data directory of a node: who may use it, and what the node was when it stopped.
+//! `Directory`: locks a node's data directory, and stores the state that the node needs to restart.
 //!
-//! | file | contents |
+//! | File | Contents |
 //! |---|---|
-//! | `lock` | locked by the process that uses the directory; tells when that was settled last |
-//! | `node.json` | the format, the network, and the node's part in it: [`Saved`]; replaced as a whole |
-//! | `promises` | with `--on-split stop`: the members, and this node's vote on the next ones |
-//! | `rows` | the database with the entries |
-//! | `rows.synced` | with `--sync interval`: how much of the database's journal was synced |
+//! | `lock` | Locked by the process that uses the directory. Records when the node was last settled. |
+//! | `node.json` | The format, the cluster, and the node's role in it ([`Saved`]). Replaced atomically. |
+//! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
+//! | `rows` | The database that holds the entries. |
+//! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
 //!
 //! # Changing the format
 //!
-//! Older versions ignore files, and fields of `node.json`, that they do not know, and drop such fields
-//! when they save. What can be ignored and dropped needs no new format. For anything else, also a new
-//! flag of a [row](super::row), raise `FORMAT`, and save the new number before the first use of the
-//! feature, not earlier: until then users can go back. Keep reading all older formats, and add a
-//! directory of each to `tests/data/released`.
+//! Older versions ignore unknown files and unknown fields in `node.json`, and they drop those fields when they
+//! save. An addition that is safe to ignore and drop does not need a new format.
+//!
+//! For any other change, including a new [row](super::row) flag, raise `FORMAT`. Save the new number just
+//! before the feature is first used, so that users can downgrade until then. Keep reading all older formats,
+//! and add a sample directory for each format to `tests/data/released`.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -33,14 +34,14 @@ use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::Saved;
 use crate::sys::{sync_all, sync_directory};
 
-/// The newest format of a directory. Where no node has a zone, the format is 1, which older versions
-/// read too.
+/// The newest directory format. If no node has a zone, format 1 is written, so that older versions can still
+/// read the directory.
 const FORMAT: u64 = 2;
 
 const STATE: &str = "node.json";
 const NEW_STATE: &str = "node.json.new";
 
-/// The data directory of one node, which this process has locked.
+/// An open data directory. It is locked, so no other process can use it at the same time.
 pub struct Directory {
     path: PathBuf,
     engine: Arc<dyn Engine>,
@@ -51,31 +52,33 @@ pub struct Directory {
     skew: i64,
 }
 
-/// What a node has to know when it starts again.
+/// The state that a node saves so that it can rejoin its cluster after a restart.
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
-    /// The name of its network: the service type and, behind a slash, the id.
+    /// The name of the cluster: the service type, a slash, and the cluster id.
     pub network: String,
-    /// Copies of each key.
+    /// The number of replicas of each key.
     pub replicas: usize,
-    /// The network's choice for splits.
+    /// True if nodes without a majority stop serving during a network partition (`--on-split stop`).
     pub stops_on_split: bool,
-    /// What the node holds.
+    /// The rebalance state, which determines the keys that the node holds.
     pub saved: Saved,
-    /// When its entries are synced.
+    /// The sync mode in which the entries are written.
     pub sync: SyncMode,
 }
 
 impl Directory {
-    /// Opens a directory, or creates it. `network` is the id of the network that it must belong to,
-    /// if one is required.
+    /// Opens and locks the data directory at `path`, creating it if necessary. If `network` is given, an
+    /// existing directory must belong to the cluster with that id.
     ///
     /// # Errors
-    /// [`Error::Data`]: it is in use, of another network, of a newer format, damaged, or cannot be
-    /// written. Except for the last, nothing was changed.
+    /// Returns [`Error::Data`] if the directory is in use, belongs to another cluster, has a newer format, or
+    /// is damaged. In these cases the directory is left unchanged. The same error is returned if the directory
+    /// cannot be written.
     pub fn open(path: &Path, sync: SyncMode, network: Option<&str>) -> Result<Directory, Error> {
         Directory::open_with(path, sync, network, |rows, written| {
-            // The state is saved after the database was created, and tells the network that the rows are here.
+            // The state is saved only after the database has been created. If the database is missing, the
+            // state would make the cluster rely on rows that are gone.
             if path.join(STATE).exists() && !rows.join("version").exists() {
                 return Err(damaged(&rows.join("version")));
             }
@@ -83,7 +86,8 @@ impl Directory {
         })
     }
 
-    /// The same with another engine, which gets its folder and how that was synced.
+    /// Like [`open`](Directory::open), but with a custom engine. `open_engine` receives the path of the
+    /// database and the sync mode in which it was last written.
     pub(crate) fn open_with(
         path: &Path,
         sync: SyncMode,
@@ -91,7 +95,8 @@ impl Directory {
         open_engine: impl FnOnce(&Path, SyncMode) -> io::Result<Arc<dyn Engine>>,
     ) -> Result<Directory, Error> {
         let shown = path.display();
-        let failed = |e: io::Error| Error::Data(format!("the data directory {shown}: {e}"));
+        let failed =
+            |e: io::Error| Error::Data(format!("cannot use the data directory {shown}: {e}"));
         if !path.exists() {
             fs::create_dir_all(path).map_err(failed)?;
             let parent = path
@@ -127,7 +132,8 @@ impl Directory {
             let network = &state.network;
             if network.split_once('/').is_none_or(|(_, id)| id != wanted) {
                 return Err(Error::Data(format!(
-                    "the data directory {shown} belongs to the network {network}, not to {wanted}"
+                    "the data directory {shown} belongs to the cluster {network}, not to {wanted}; \
+                     check --network, or use another data directory"
                 )));
             }
         }
@@ -143,63 +149,64 @@ impl Directory {
             used_at: used_at.ok(),
             skew: skew.unwrap_or(0),
         };
-        // Before anything is written in another mode, which tells what a power cut may leave.
+        // Save a new sync mode before anything is written in that mode. Recovery relies on the saved mode to
+        // know which batches a power cut may have torn.
         if let Some(state) = directory.state.as_ref().filter(|_| written != sync) {
             directory.save(state).map_err(failed)?;
         }
         Ok(directory)
     }
 
-    /// Where it is.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What keeps the entries.
+    /// Returns the storage engine that holds the entries.
     #[doc(hidden)]
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }
 
-    /// When entries are synced.
+    /// Returns the sync mode.
     pub fn sync(&self) -> SyncMode {
         self.sync
     }
 
-    /// What the node was when it stopped. None if the directory is new.
+    /// Returns the state that was saved before the node last stopped, or `None` if the directory is new.
     pub fn state(&self) -> Option<&State> {
         self.state.as_ref()
     }
 
-    /// When [`save_use`](Directory::save_use) was called last before this process.
+    /// Returns the last time that an earlier process recorded with [`save_use`](Directory::save_use).
     #[doc(hidden)]
     pub fn used_at(&self) -> Option<i64> {
         self.used_at
     }
 
-    /// The node is a member of a settled network at this time, in milliseconds since 1970. To be called
-    /// every few seconds.
+    /// Records that the node is a member of a settled cluster at `unix_millis` (milliseconds since 1970). Call
+    /// this every few seconds.
     #[doc(hidden)]
     pub fn save_use(&self, unix_millis: i64) {
-        // If that fails, its keys are offered to nobody when it returns.
+        // If the write fails, the directory looks stale after a restart, and the node does not offer its keys.
         let _ = self.lock.write_all_at(&unix_millis.to_be_bytes(), 0);
     }
 
-    /// What [`save_skew`](Directory::save_skew) was told last before this process, or 0.
+    /// Returns the last skew that an earlier process recorded with [`save_skew`](Directory::save_skew), or 0.
     pub(crate) fn skew(&self) -> i64 {
         self.skew
     }
 
-    /// This host's clock is so many milliseconds ahead of the network's time.
+    /// Records that this host's clock is `skew` milliseconds ahead of cluster time.
     pub(crate) fn save_skew(&self, skew: i64) {
-        // If that fails, the node starts again with the time of its host.
+        // If the write fails, the node restarts with its host's time.
         let _ = self.lock.write_all_at(&skew.to_be_bytes(), 8);
     }
 
-    /// Replaces the state durably. Blocks for some syncs.
+    /// Replaces the saved state atomically and durably. Blocks for two syncs.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     #[doc(hidden)]
     pub fn save(&self, state: &State) -> io::Result<()> {
         let new = self.path.join(NEW_STATE);
@@ -235,19 +242,19 @@ fn write_state(state: &State) -> Vec<u8> {
         "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
         "settlement": saved.switch_number,
     });
-    // The order of a map depends on a feature of serde_json, which any crate of a program may turn on.
+    // Sort explicitly, because the order of a map depends on a serde_json feature that any crate can enable.
     text.sort_all_objects();
     text["checksum"] = checksum(&text.to_string()).into();
     format!("{text:#}\n").into_bytes()
 }
 
-/// The md5 of a state without its checksum, as compact JSON.
+/// Returns the md5 of `state`, which is the compact JSON of all fields except the checksum.
 fn checksum(state: &str) -> String {
     let digest = Md5::digest(state);
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What the checksum of a file is of: its other fields in their order, as compact JSON.
+/// Returns the text that a file's checksum covers: all other fields, in file order, as compact JSON.
 fn checked_text(file: &str, checksum: &str) -> String {
     let (mut is_quoted, mut is_escaped) = (false, false);
     let mut text = file.to_owned();
@@ -261,17 +268,17 @@ fn checked_text(file: &str, checksum: &str) -> String {
         .replace(&format!(",{field}"), "")
 }
 
-/// The state of these bytes.
+/// Parses and verifies the contents of `node.json`.
 ///
 /// # Errors
-/// It is damaged or of a newer format.
+/// Fails if the file is damaged or has a newer format.
 fn read_state(bytes: &[u8]) -> Result<State, String> {
     let damaged = || "is damaged".to_owned();
     let state: Value = serde_json::from_slice(bytes).map_err(|_| damaged())?;
     let format = state["format"].as_u64().ok_or_else(damaged)?;
     if format > FORMAT {
         return Err(format!(
-            "has format {format}; this version reads formats up to {FORMAT}: use a newer one"
+            "has format {format}, but this version only reads formats up to {FORMAT}; use a newer version"
         ));
     }
     let written = state["checksum"].as_str().ok_or_else(damaged)?;

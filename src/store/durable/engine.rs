@@ -1,14 +1,13 @@
-//! `Engine`: what keeps rows on disk, and its implementation by fjall.
+//! `Engine`: the interface to the storage engine, and its implementation with fjall.
 //!
-//! Fjall is a log-structured merge tree: a batch is appended to a journal, and one sync makes all
-//! that was appended durable. Rows are ordered by md5, so every batch touches the whole range of
-//! keys. Beside it redb, a copy-on-write tree, wrote 2,100 rows a second where fjall wrote 31,800,
-//! in synced groups of eight rows of 100 bytes on one disk, because it writes a path of pages for
-//! each row.
+//! Fjall is a log-structured merge tree. Each batch is appended to a journal, and one sync makes all appended
+//! batches durable. This suits our rows, which are ordered by md5, so that every batch is spread over the whole
+//! key range. A copy-on-write tree has to rewrite a path of pages for each row. With synced groups of eight
+//! 100-byte rows on the same disk, redb wrote 2,100 rows per second and fjall wrote 31,800.
 //!
-//! The reserve covers all that fjall may write by itself. If another program takes that room, fjall
-//! fails. The database is then opened again without its worker, as after the end of a process, and once
-//! more with it when there is room.
+//! The disk reserve covers everything that fjall may write in the background. If another process takes that
+//! space, fjall fails. The database is then reopened without its background worker, and recovers as it would
+//! after a crash. When there is space again, it is reopened with the worker.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -27,85 +26,87 @@ use crate::parallel::parallel_map;
 use crate::store::table::STRIPES;
 use crate::sys::{Mutex, free_bytes};
 
-/// Bytes in memory of changes that are in the journal only.
+/// The size limit of the memtable, in bytes. The memtable holds the changes that are on disk only in the journal.
 pub const MEMTABLE: u64 = 8 * 1024 * 1024;
 
-/// Bytes of the reserve beyond fjall's own work: for deletions, and for writes that are on their way.
+/// The bytes reserved for deletions and in-flight writes, in addition to the space for fjall's own work.
 const MARGIN: u64 = 64 * 1024 * 1024;
 
-/// Threads that read rows at the start.
+/// The number of threads that load rows at startup.
 const READERS: usize = 8;
 
-/// When changes are synced.
+/// Determines when changes are synced to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncMode {
-    /// Before anybody who waits for them continues.
+    /// Every write is synced before it is acknowledged.
     Always,
-    /// Every second. A power cut may lose the last second, the end of the process nothing.
+    /// Changes are synced once per second. A power cut may lose the last second of writes, but a crash of the
+    /// process loses nothing.
     Interval,
 }
 
-/// Takes an entry that was on disk. Called from several threads.
+/// A callback that receives each entry loaded from disk. It is called from several threads.
 pub type OnStored<'a> = dyn Fn(Stored<'_>) + Sync + 'a;
 
-/// Keeps rows on disk. All but `load` is called by one thread.
+/// Stores rows on disk. All methods except `load` are called from a single thread.
 pub trait Engine: Send + Sync {
-    /// Appends changes of different keys, all or none of them. They may be lost in a power cut, but
-    /// not by the end of the process.
+    /// Atomically appends changes to distinct keys. Until the next sync, the changes survive a crash of the
+    /// process but may be lost in a power cut.
     ///
     /// # Errors
-    /// What failed. The engine must not be used any more.
+    /// Fails if the changes cannot be written. The engine must not be used after that.
     fn append(&self, changes: Vec<Change>) -> io::Result<()>;
 
-    /// Makes all that was appended durable.
+    /// Makes all appended changes durable.
     ///
     /// # Errors
-    /// What failed. The engine must not be used any more.
+    /// Fails if the sync fails. The engine must not be used after that.
     fn sync(&self) -> io::Result<()>;
 
-    /// Was a row of that key appended whose version is larger? Rarely asked. An engine that cannot look a
-    /// row up says yes: the newer one has then been appended, or is about to be.
+    /// Returns true if a row with a higher version has been appended for the same key. This is rarely called,
+    /// and only if a newer entry exists in memory. An engine that cannot look up rows may return true, because
+    /// that newer entry has been appended or is about to be.
     ///
     /// # Errors
-    /// A file is damaged or cannot be read.
+    /// Fails if a file is damaged or cannot be read.
     fn has_newer(&self, _change: &Change) -> io::Result<bool> {
         Ok(true)
     }
 
-    /// Passes all rows on, in no order.
+    /// Passes every stored row to `on_stored`, in no particular order.
     ///
     /// # Errors
-    /// A file is damaged or cannot be read.
+    /// Fails if a file is damaged or cannot be read.
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()>;
 
-    /// Looks how much room there is, and makes some if there is little. Called before each batch, and
-    /// twice a second.
+    /// Measures the free space, and tries to reclaim some if it is low. It is called before each batch, and at
+    /// least twice per second.
     ///
     /// # Errors
-    /// What failed. The engine must not be used any more.
+    /// Fails if the database has failed. The engine must not be used after that.
     fn room(&self) -> io::Result<Room> {
         Ok(Room::UNLIMITED)
     }
 }
 
-/// Rows in a fjall database.
+/// The engine that stores rows in a fjall database.
 pub struct Fjall {
     path: PathBuf,
     memtable: u64,
     mark: Option<SyncMark>,
-    /// Held during each call. No request takes it.
+    /// Locked during each engine call. Client requests never take this lock.
     state: Mutex<State>,
-    /// Held during a sync. No request takes it.
+    /// Locked during a sync. Client requests never take this lock.
     journal: Mutex<Journal>,
 }
 
 #[derive(Default)]
 struct State {
     reclaimer: Reclaimer,
-    /// None if it could not be opened again.
+    /// `None` if the database could not be reopened.
     database: Option<Database>,
     ballast: Ballast,
-    /// At the last look there was too little room for the worker.
+    /// True if the last check found too little space for fjall's worker.
     is_cramped: bool,
 }
 
@@ -116,11 +117,11 @@ impl State {
 }
 
 impl Fjall {
-    /// Opens the database in that directory, which was `written` in that way, or creates one.
-    /// `memtable` limits the bytes of the changes in memory.
+    /// Opens or creates the database at `path`. `written` is the sync mode in which it was last written, and
+    /// `memtable` is the size limit of the memtable in bytes.
     ///
     /// # Errors
-    /// A file is damaged, of another format, or cannot be read or written.
+    /// Fails if a file is damaged, has an unsupported format, or cannot be read or written.
     pub fn open(path: &Path, written: SyncMode, memtable: u64) -> io::Result<Fjall> {
         let state = State {
             database: Some(open_checked(path, written, memtable, true)?),
@@ -135,7 +136,7 @@ impl Fjall {
         })
     }
 
-    /// It is written in that way from now on.
+    /// Sets the sync mode in which the database is written from now on.
     pub fn synced(mut self, mode: SyncMode) -> Fjall {
         let database = self.state.lock().database().ok();
         let database = database.filter(|_| mode == SyncMode::Interval);
@@ -143,7 +144,7 @@ impl Fjall {
         self
     }
 
-    /// Takes a step. If it fails for lack of room, takes it once more without the worker.
+    /// Runs `step`. If it fails for lack of space, reopens the database without its worker and retries once.
     fn attempt<T>(
         &self,
         done: &'static str,
@@ -153,7 +154,9 @@ impl Fjall {
         match step(&mut state) {
             Err(e) if self.is_lack_of_room(&state, &e) => {
                 let path = self.path.display();
-                warn!("{path} has run out of room: merges wait until there is some");
+                warn!(
+                    "{path} has run out of disk space; pausing compaction until space is available"
+                );
                 self.reopen(&mut state, false)?;
                 step(&mut state)
             }
@@ -167,13 +170,13 @@ impl Fjall {
             fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => {
                 e.kind() == io::ErrorKind::StorageFull
             }
-            // The worker does not tell why it has failed.
+            // The worker does not report why it failed, so infer the cause from the free space.
             fjall::Error::Poisoned => state.is_cramped || free_bytes(&self.path) < MARGIN / 2,
             _ => false,
         }
     }
 
-    /// Closes the database and opens it, which drops a torn batch and the output of a failed merge.
+    /// Closes and reopens the database, which discards a torn batch and the output of a failed merge.
     fn reopen(&self, state: &mut State, has_worker: bool) -> io::Result<()> {
         *state = State::default();
         // There was no power cut, so only the last batch can be torn.
@@ -216,7 +219,7 @@ impl Engine for Fjall {
             let database = state.database()?;
             database.check().map(|()| database.sequence())
         })?;
-        // Not an attempt: a sync that has failed is never repeated.
+        // This does not go through `attempt`, because a failed sync must never be retried.
         let synced = self.journal.lock().sync(&self.path);
         synced.map_err(failed("sync", &self.path))?;
         if let Some(mark) = &self.mark {
@@ -237,12 +240,12 @@ impl Engine for Fjall {
             for row in database.rows.prefix([*stripe as u8]) {
                 let (key, row) = row.into_inner().map_err(failed("read", &self.path))?;
                 let stored = decode(&key, &row);
-                on_stored(stored.ok_or_else(|| failed("read", &self.path)("a damaged row"))?);
+                on_stored(stored.ok_or_else(|| failed("read", &self.path)("a row is damaged"))?);
             }
             Ok(())
         });
         if loaded.len() < STRIPES {
-            return Err(failed("read", &self.path)("a reader has panicked"));
+            return Err(failed("read", &self.path)("a reader thread has panicked"));
         }
         loaded.into_iter().collect()
     }
@@ -262,7 +265,7 @@ impl Engine for Fjall {
     }
 }
 
-/// Looks for damage, and opens the database.
+/// Checks the database for corruption, and then opens it.
 fn open_checked(
     path: &Path,
     written: SyncMode,
@@ -275,11 +278,11 @@ fn open_checked(
     let opened = catch_unwind(AssertUnwindSafe(|| {
         Database::open(path, memtable, has_worker)
     }));
-    let opened = opened.map_err(|_| failed("open", path)("it is damaged"))?;
+    let opened = opened.map_err(|_| failed("open", path)("the database is damaged"))?;
     opened.map_err(failed("open", path))
 }
 
-/// The error when something was done with the files at `path`.
+/// Returns a function that wraps an error with the failed action and the path of the database.
 fn failed<E: ToString>(done: &'static str, path: &Path) -> impl Fn(E) -> io::Error {
     move |error| {
         let (path, error) = (path.display(), error.to_string());

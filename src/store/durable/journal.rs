@@ -1,7 +1,8 @@
-//! `Journal`: syncs the newest journal of a fjall database by a descriptor of its own.
+//! `Journal`: syncs the newest journal of a fjall database through a separate file descriptor.
 //!
-//! Linux reports a failed write-back once to each open file, and drops the data. Fjall's worker syncs the
-//! journal too. If it got the error, a later sync by fjall's descriptor or a new one would succeed.
+//! When a write-back fails, Linux drops the data and reports the error once to each open file. Fjall's worker
+//! also syncs the journal, and may consume that error. A later sync through fjall's descriptor, or through a
+//! newly opened one, would then succeed. A descriptor that we keep open always sees the error.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::sys::sync_data;
 
-/// The newest journal, and its number. Stays open while the database is opened again.
+/// The newest journal file and its number. The file stays open even while the database is reopened.
 pub(super) struct Journal(File, u64);
 
 impl Journal {
@@ -18,10 +19,10 @@ impl Journal {
         Ok(Journal(File::open(path)?, number))
     }
 
-    /// Goes on to a newer journal if there is one. A removed one takes room until then.
+    /// Switches to a newer journal if there is one. A removed journal takes up disk space until this is called.
     pub fn follow(&mut self, database: &Path) -> io::Result<()> {
         let exists = |number| fs::exists(database.join(format!("{number}.jnl")));
-        // In this order: the next one may be removed already, but only after this one.
+        // The order of the checks matters. The next journal may already be gone, but only if this one is too.
         if exists(self.1 + 1)? || !exists(self.1)? {
             sync_data(&self.0)?;
             *self = Journal::open(database)?;
@@ -29,14 +30,14 @@ impl Journal {
         Ok(())
     }
 
-    /// Makes all batches durable. Fjall has synced the journals that it has completed.
+    /// Makes all batches durable. Fjall has already synced every journal before the newest one.
     pub fn sync(&mut self, database: &Path) -> io::Result<()> {
         self.follow(database)?;
         sync_data(&self.0)
     }
 }
 
-/// The journals of a database with their numbers, the oldest first.
+/// Returns the journals of a database with their numbers, oldest first.
 pub(super) fn journals(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut journals = Vec::new();
     for file in fs::read_dir(database)? {

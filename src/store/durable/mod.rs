@@ -1,21 +1,21 @@
-//! Durable storage: the entries of a node in a directory (`storeserver --data`).
+//! Durable storage: keeps a node's entries in a data directory (`storeserver --data`).
 //!
-//! Memory stays the working set: requests are answered from the [table](super::table), and the disk is
-//! its shadow, read only at the start. An owner acknowledges a copy when it is on disk, and a primary
-//! a write when it is on disk there too. Both append their entries to one [committer](committer::Disk)
-//! and wait for it. The primary's own sync takes place while the copies are on their way.
+//! Requests are always served from the in-memory [table](super::table). The disk mirrors the table, and is
+//! loaded only at startup. A replica acknowledges a write once the write is on its disk, and the primary
+//! acknowledges it once it is on the primary's disk too. Each node appends its entries to one
+//! [committer](committer::Disk) and waits for it. The primary syncs while the write is being replicated.
 //!
-//! * [`directory`]: who may use it, and the node's part in its network;
-//! * [`engine`]: what keeps the entries, and why it is fjall;
-//! * `database`: what is known of fjall's inner working;
-//! * `journal`: a sync that misses no error;
-//! * [`room`], `reclaimer`, `ballast`: what a full disk accepts, and how it gets room again;
-//! * `damage`: damage that fjall would pass over;
-//! * [`row`]: how an entry is written;
-//! * [`committer`]: many changes in one sync.
+//! * [`directory`] locks the data directory and stores the node's role in its cluster.
+//! * [`engine`] defines the storage engine, and explains why it is fjall.
+//! * `database` holds the code that depends on fjall's internals.
+//! * `journal` syncs fjall's journal in a way that cannot miss an error.
+//! * [`room`], `reclaimer` and `ballast` decide what a full disk accepts, and free up space.
+//! * `damage` detects corruption that fjall would ignore.
+//! * [`row`] defines the on-disk encoding of an entry.
+//! * [`committer`] groups many changes into one sync.
 //!
-//! What a node does with its entries when it starts is in `restart`, and what the nodes of a network
-//! decide together in the [rebalance](super::rebalance).
+//! The `restart` module decides what a node does with its recovered entries. The decisions that the nodes of
+//! a cluster make together are in [rebalance](super::rebalance).
 
 mod ballast;
 pub mod committer;

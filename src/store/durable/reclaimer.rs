@@ -1,4 +1,4 @@
-//! `Reclaimer`: gives the room of overwritten and deleted rows back while a disk is full.
+//! `Reclaimer`: frees the space of overwritten and deleted rows while the disk is full.
 
 use std::io;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use super::database::Database;
 use crate::sys::{Instant, thread};
 
-/// The pause after a merge, to which the time that it took is added.
+/// The minimum pause between two merges. The duration of the last merge is added to it.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Runs merges of all tables on a thread, one at a time. Waits for that when it is dropped.
+/// Runs full merges (compactions) on a background thread, one at a time. Dropping it waits for the thread.
 #[derive(Default)]
 pub(super) struct Reclaimer {
     /// The merge in progress, and when it began.
     running: Option<(thread::JoinHandle<fjall::Result<bool>>, Instant)>,
     paused_until: Option<Instant>,
-    /// Nothing was appended since the last merge began.
+    /// True if nothing has been appended since the last merge began.
     is_merged: bool,
 }
 
 impl Reclaimer {
-    /// Changes were appended.
+    /// Records that changes were appended, so that another merge may free more space.
     pub fn on_append(&mut self) {
         self.is_merged = false;
     }
@@ -39,16 +39,16 @@ impl Reclaimer {
         let started = thread
             .name("reclaimer".into())
             .spawn(move || database.merge_all());
-        // Without a thread, the next look tries again.
+        // If the thread could not be started, the next check of the free space tries again.
         self.running = started.ok().map(|thread| (thread, now));
         self.is_merged = self.is_running();
     }
 
-    /// Takes the result of a merge that has ended. Never blocks.
+    /// Collects the result of the merge if it has finished. Never blocks.
     pub fn poll(&mut self) -> fjall::Result<()> {
         if let Some((thread, began)) = self.running.take_if(|(thread, _)| thread.is_finished()) {
             self.paused_until = Some(Instant::now() + PAUSE + began.elapsed());
-            let panicked = |_| io::Error::other("a merge has panicked");
+            let panicked = |_| io::Error::other("the compaction thread has panicked");
             self.is_merged &= thread.join().map_err(panicked)??;
         }
         Ok(())

@@ -1,65 +1,65 @@
-//! `Room`: what a disk has free and what its engine needs of that, and what is accepted therefore.
+//! `Room`: compares a disk's free space with the engine's needs, and decides which changes to accept.
 //!
-//! As a disk fills up, values are refused first, then the pages of a rebalance, and deletions last.
+//! As a disk fills up, new values are refused first, then the pages of a rebalance, and deletions last.
 
-/// A disk that was full needs so many bytes beyond its reserve, so that it does not change its state
-/// with every write.
+/// A full disk must have this many free bytes above its reserve before it accepts values again. This keeps it
+/// from switching between full and not full with every write.
 const HYSTERESIS: u64 = 4 << 20;
 
-/// Free bytes that no change may take: for the state of the node, and the engine's own records.
+/// The free bytes that no change may use. They are kept for the node's state file and the engine's metadata.
 const FLOOR: u64 = 1 << 20;
 
-/// Bytes of pages that a full disk takes, so that a node which returns can copy what it has missed.
+/// The bytes of rebalance pages that a full disk still accepts, so that a returning node can catch up.
 const PAGE_ALLOWANCE: u64 = 16 << 20;
 
-/// How often a byte may be on disk at the same time: in a journal, in a table, and in a merge of that.
+/// How many times a byte may be on disk at once: in a journal, in a table, and in the output of a merge.
 const AMPLIFICATION: u64 = 3;
 
-/// The room on a disk, in bytes.
+/// The free and reserved space on a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
-    /// What the engine can still write.
+    /// The space that the engine can still write to.
     pub free: u64,
-    /// What must stay free for its own work and for deletions.
+    /// The space that must stay free for the engine's background work and for deletions.
     pub reserve: u64,
 }
 
 impl Room {
-    /// That of a disk which never fills up.
+    /// The space on a disk that never fills up.
     pub const UNLIMITED: Room = Room {
         free: u64::MAX,
         reserve: 0,
     };
 
-    /// How many more bytes must be free until a full disk accepts values again.
+    /// Returns how many more bytes must be freed before a full disk accepts values again.
     pub(super) fn lack(self) -> u64 {
         (self.reserve + HYSTERESIS).saturating_sub(self.free)
     }
 
-    /// Can changes of so many bytes be written at all? The engine adds less than as many.
+    /// Returns true if `bytes` of changes physically fit. The engine's overhead at most doubles their size.
     pub(super) fn fits(self, bytes: u64) -> bool {
         self.free >= FLOOR + 2 * bytes
     }
 }
 
-/// What room is asked for.
+/// The kind of change that needs disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// The write of a value.
     Value,
-    /// So many bytes that a rebalance copies.
+    /// A rebalance page of this many bytes.
     Page(u64),
-    /// A deletion, also that of an expired value.
+    /// A deletion, including the removal of an expired value.
     Deletion,
 }
 
-/// Decides what a disk accepts.
+/// Decides which changes a disk accepts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Budget {
-    /// At the last look.
+    /// The space at the last check.
     pub room: Room,
     pub is_full: bool,
-    /// Bytes of the pages that were accepted since it is full.
+    /// The bytes of pages accepted since the disk became full.
     pages: u64,
 }
 
@@ -70,7 +70,7 @@ impl Budget {
         pages: 0,
     };
 
-    /// The disk has this room now. Has it become full, or ceased to be?
+    /// Records the current space. Returns true if the disk has just become full, or has stopped being full.
     pub fn update(&mut self, room: Room) -> bool {
         let was_full = self.is_full;
         self.room = room;
@@ -81,10 +81,10 @@ impl Budget {
         self.is_full != was_full
     }
 
-    /// Accepts that, if there is room for it beside the bytes that are `waiting`.
+    /// Returns true if there is space for `need` in addition to the `waiting` bytes that are already queued.
     pub fn accept(&mut self, need: Need, waiting: u64) -> bool {
         let room = self.room;
-        // With a second floor for what was accepted and does not wait yet.
+        // `FLOOR` is added a second time to cover changes that have been accepted but not yet queued.
         let fits = |bytes| room.fits(FLOOR + waiting + bytes);
         match need {
             _ if !self.is_full && room.free >= room.reserve + AMPLIFICATION * waiting => true,

@@ -1,51 +1,52 @@
-//! Rows: how an entry is written to disk.
+//! The on-disk encoding of an entry, which is called a row.
 //!
-//! The key on disk is the key's point, most significant byte first, then its bytes: rows are in the
-//! order of a table, and each stripe is one range. The row has flags, the version, the id of the
-//! write if it is known, the time at which the value expires if it does, and the value.
+//! The on-disk key is the key's ring position (its point) in big-endian order, followed by the key itself.
+//! Rows therefore sort in the same order as the table, and each stripe is one contiguous range. A row contains
+//! flags, the version, the write's id (if known), the expiry time (if any), and the value.
 
 use crate::store::placement::Key;
 use crate::store::request::{WriteId, WriteOutcome};
 use crate::store::versions::{Entry, Value};
 
-/// Bytes of a point.
+/// The size of a point, in bytes.
 const POINT: usize = 4;
 
-/// Bytes of the flags and the version, and of an id.
+/// The size of the flags plus the version, and the size of a write id, in bytes.
 const HEAD: usize = 9;
 const ID: usize = 16;
 
-/// Flags.
+/// The flag bits in the first byte of a row.
 const TOMBSTONE: u8 = 1;
 const HAS_ID: u8 = 2;
 const EXISTED: u8 = 4;
 const UNDONE: u8 = 8;
 const EXPIRES: u8 = 16;
 
-/// What is to change on disk.
+/// A row to write to disk, or to remove from it.
 #[derive(Debug, Clone)]
 pub struct Change {
     /// The key on disk.
     pub key: Vec<u8>,
-    /// The version of the entry that is written. The largest one to remove an entry.
+    /// The version of the entry. A removal has the highest possible version.
     pub version: i64,
-    /// The row. None to remove it.
+    /// The encoded row, or `None` to remove the key.
     pub row: Option<Vec<u8>>,
 }
 
-/// An entry that was on disk, with the write that it comes from, if that is known.
+/// An entry that was loaded from disk, together with the write that created it, if that is known.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Stored<'a> {
     /// The key.
     pub key: Key<'a>,
-    /// Its entry.
+    /// The key's entry.
     pub entry: Entry,
-    /// The last write of the key, and what became of it.
+    /// The id and result of the key's last write.
     pub write: Option<(WriteId, WriteOutcome)>,
 }
 
 impl Change {
-    /// Writes `entry`, which comes from that write, unless that has only met it.
+    /// Returns the change that stores `entry`. The id and result of `write` are stored too, unless it was a
+    /// conditional write whose condition failed, because such a write did not create the entry.
     pub fn write(key: Key<'_>, entry: &Entry, write: Option<(WriteId, WriteOutcome)>) -> Change {
         let write = write.filter(|(_, outcome)| !outcome.is_unmet);
         let mut flags = if entry.is_tombstone() { TOMBSTONE } else { 0 };
@@ -71,7 +72,7 @@ impl Change {
         }
     }
 
-    /// Removes the entry of a key that is not in the table any more.
+    /// Returns the change that removes a key, for use after the key has been dropped from the table.
     pub fn remove(key: Key<'_>) -> Change {
         Change {
             key: [&key.point.to_be_bytes(), key.bytes].concat(),
@@ -80,17 +81,17 @@ impl Change {
         }
     }
 
-    /// The key.
+    /// Returns the key in the form that the table uses.
     pub fn table_key(&self) -> Key<'_> {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
     }
 
-    /// Has this row of its key a larger version?
+    /// Returns true if `row`, a stored row for the same key, has a higher version than this change.
     pub fn is_older_than(&self, row: &[u8]) -> bool {
         decode(&self.key, row).is_some_and(|stored| stored.entry.version > self.version)
     }
 
-    /// About the bytes that it takes in memory.
+    /// Returns the approximate size of the change in memory, in bytes.
     pub fn size(&self) -> usize {
         self.key.len() + self.row.as_ref().map_or(0, Vec::len)
     }
@@ -102,7 +103,7 @@ fn key_of(bytes: &[u8]) -> Option<Key<'_>> {
     Some(Key { point, bytes })
 }
 
-/// The entry of a row. None if it is damaged.
+/// Decodes a row. Returns `None` if it is damaged.
 pub fn decode<'a>(key: &'a [u8], row: &[u8]) -> Option<Stored<'a>> {
     let key = key_of(key)?;
     let (flags, row) = row.split_first()?;

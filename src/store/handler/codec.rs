@@ -1,4 +1,4 @@
-//! The bytes of the three calls of the fast path, and of their replies.
+//! Decodes the three fast-path calls and encodes their replies, in Thrift's binary protocol.
 
 use crate::refusal::StoreError;
 use crate::store::versions::Entry;
@@ -8,11 +8,11 @@ const FETCH: &[u8] = b"fetch";
 pub(super) const FETCH_AS_OWNER: &[u8] = b"fetch_as_owner";
 const WRITE: &[u8] = b"write";
 
-/// The starts of strict message headers: the version, and that it is a call or a reply.
+/// The first bytes of a strict message header: the protocol version and the message type (call or reply).
 const CALL: &[u8] = &[0x80, 1, 0, 1];
 const REPLY: &[u8] = &[0x80, 1, 0, 2];
 
-/// Value types, in the heads of fields and lists.
+/// Thrift type codes, as used in field and list headers.
 const I32: u8 = 8;
 const I64: u8 = 10;
 const STRING: u8 = 11;
@@ -25,8 +25,8 @@ const STOP: u8 = 0;
 /// A key and its value.
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// The sequence number, the key and the value of the `write` at the start of `bytes`, and what
-/// follows it. None if it is not complete.
+/// Parses a `write` call at the start of `bytes`. Returns the sequence number, the key and value, and the
+/// remaining bytes, or `None` if there is no complete `write` call.
 pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
     let (sequence, rest) = split_call(WRITE, bytes)?;
     let (key, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 1])?)?;
@@ -34,7 +34,7 @@ pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
     Some((sequence, (key, value), rest.strip_prefix(&[STOP])?))
 }
 
-/// The reply to a `write` with that result.
+/// Encodes the reply to a `write` call.
 pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
     let mut reply = Vec::with_capacity(64);
     put_reply_header(WRITE, sequence, &mut reply);
@@ -49,8 +49,8 @@ pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -
     reply
 }
 
-/// The sequence number and the key of the `fetch` at the start of `bytes`, and what follows
-/// it. None if it is not complete.
+/// Parses a `fetch` call at the start of `bytes`. Returns the sequence number, the key and the remaining
+/// bytes, or `None` if there is no complete `fetch` call.
 pub(super) fn split_fetch(bytes: &[u8]) -> Option<([u8; 4], &[u8], &[u8])> {
     let (sequence, rest) = split_call(FETCH, bytes)?;
     let (key, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 1])?)?;
@@ -64,8 +64,8 @@ pub(super) struct FetchAsOwner<'a> {
     pub placement_id: u64,
 }
 
-/// The sequence number and the arguments of the `fetch_as_owner` at the start of `bytes`, and
-/// what follows it. None if it is not complete.
+/// Parses a `fetch_as_owner` call at the start of `bytes`. Returns the sequence number, the arguments and the
+/// remaining bytes, or `None` if there is no complete `fetch_as_owner` call.
 pub(super) fn split_fetch_as_owner(bytes: &[u8]) -> Option<([u8; 4], FetchAsOwner<'_>, &[u8])> {
     let (sequence, rest) = split_call(FETCH_AS_OWNER, bytes)?;
     let (count, mut rest) = split_count(rest.strip_prefix(&[LIST, 0, 1, STRING])?)?;
@@ -126,7 +126,7 @@ pub(super) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u
     reply.push(STOP);
 }
 
-/// Appends the exception `Refused` of either method.
+/// Appends a `Refused` exception as the result of a call.
 pub(super) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
     reply.extend_from_slice(&[STRUCT, 0, 1]);
     reply.extend_from_slice(&[STRING, 0, 1]);
@@ -145,7 +145,7 @@ pub(super) fn put_reply_header(method: &[u8], sequence: [u8; 4], message: &mut V
     message.extend_from_slice(&sequence);
 }
 
-/// Appends bytes with their length before them.
+/// Appends a length-prefixed byte string.
 fn put_bytes(bytes: &[u8], message: &mut Vec<u8>) {
     put_count(bytes.len(), message);
     message.extend_from_slice(bytes);
@@ -156,20 +156,20 @@ fn put_count(count: usize, message: &mut Vec<u8>) {
     message.extend_from_slice(&(count as u32).to_be_bytes());
 }
 
-/// Splits a call of `method` into its sequence number and what follows the header.
+/// Parses the header of a call to `method`. Returns the sequence number and the bytes after the header.
 fn split_call<'a>(method: &[u8], bytes: &'a [u8]) -> Option<([u8; 4], &'a [u8])> {
     let (name, rest) = split_bytes(bytes.strip_prefix(CALL)?)?;
     let (sequence, rest) = rest.split_first_chunk()?;
     (name == method).then_some((*sequence, rest))
 }
 
-/// Splits off bytes that have their length before them.
+/// Parses a length-prefixed byte string, and returns it with the remaining bytes.
 fn split_bytes(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = split_count(bytes)?;
     rest.split_at_checked(length)
 }
 
-/// Splits off a length or a number of elements.
+/// Parses a length or an element count, and returns it with the remaining bytes.
 fn split_count(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (count, rest) = bytes.split_first_chunk()?;
     Some((u32::from_be_bytes(*count) as usize, rest))
@@ -193,7 +193,7 @@ mod tests {
     /// The sequence number of a client's first call.
     const FIRST: [u8; 4] = 1i32.to_be_bytes();
 
-    /// What the generated client sends for a call, and what it makes of this reply.
+    /// Returns the bytes that the generated client sends for a call, and the result that it decodes from `reply`.
     fn call<T>(
         body: impl FnOnce(&mut Generated<'_, '_>) -> thrift::Result<T>,
         mut reply: &[u8],

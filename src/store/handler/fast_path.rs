@@ -1,10 +1,12 @@
-//! The store's fast path: `fetch`, `fetch_as_owner` and `write` decoded and answered by hand.
+//! The store's fast path, which handles `fetch`, `fetch_as_owner` and `write` without the generated code.
 //!
-//! Nearly all calls of a busy store are reads and writes of one key, and forwarded reads. Generated
-//! code takes several times as long for one as looking the key up, and keeps the connection's thread
-//! waiting while a write is on its way. So a complete call, encoded as generated clients encode it, is
-//! handled here. Any other encoding, for example with an old header or another field, is left to the
-//! generated code. Both produce the same bytes: the fuzzer compares them.
+//! Nearly all calls to a busy store are single-key reads, single-key writes and forwarded reads. For these
+//! calls, the generated code takes several times as long as the lookup itself. It also blocks the
+//! connection's thread while a write is being replicated.
+//!
+//! This module therefore handles any complete call that is encoded exactly as generated clients encode it.
+//! Other encodings, such as an old-style header or an extra field, fall through to the generated code. The
+//! fuzzer checks that both paths produce the same bytes.
 
 use std::sync::Arc;
 
@@ -27,7 +29,7 @@ use crate::store::versions::Value;
 use crate::store::wire::NOT_AN_OWNER;
 use crate::store::writing::writer::Writer;
 
-/// The parts that answer these calls.
+/// The components that serve the fast-path calls.
 pub(super) struct FastCalls {
     pub fetcher: Arc<Fetcher>,
     pub lookup: Arc<Lookup>,
@@ -48,7 +50,7 @@ impl FastPath for FastCalls {
 }
 
 impl FastCalls {
-    /// Answers a read, or starts one at another node.
+    /// Answers a read locally, or forwards it to a replica.
     fn try_fetch(
         &self,
         call: &[u8],
@@ -91,7 +93,7 @@ impl FastCalls {
         Some(call.len() - rest.len())
     }
 
-    /// Starts a write. The reply is sent when it is done, by the thread that then knows it.
+    /// Starts a write without waiting for it. The thread that completes the write sends the reply.
     fn try_write(
         &self,
         call: &[u8],
@@ -100,7 +102,7 @@ impl FastCalls {
         let (sequence, (key, value), rest) = split_write(call)?;
         let mutation = (key.to_vec(), Some(Value::of(key, value)));
         let request = self.writer.request(mutation);
-        // What is refused at once is refused by the generated code.
+        // A write that fails these checks falls through to the generated code, which sends the refusal.
         self.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
         debug!("received {}", Key::new(key));

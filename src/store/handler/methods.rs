@@ -1,4 +1,4 @@
-//! The Thrift methods of a store. Each decodes its arguments, asks one part, and encodes the reply.
+//! The store's Thrift methods. Each one decodes its arguments, calls one component, and encodes the reply.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::store::types::call_deadline;
 use crate::store::wire::{NOT_AN_OWNER, invalid, members, refused, to_read_result, to_requests};
 use crate::sys::Instant;
 
-/// How long a primary lets somebody wait for the end of a write.
+/// How long a primary keeps a caller waiting for a pending write to commit.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a `get` may take while there are legacy nodes: one that has forwarded it serves
-/// nobody else meanwhile, and must not be taken for dead.
+/// How long a `get` may take while the cluster has legacy nodes. A legacy node serves no other calls while it
+/// waits for a forwarded `get`, so a long wait would make it look dead.
 const LEGACY_GET_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 impl StoreHandler {
-    /// Writes that have arrived, with their deadlines.
+    /// Decodes incoming writes and sets their deadlines.
     fn requests(&self, writes: Vec<wire::Write>) -> thrift::Result<Vec<WriteRequest>> {
         to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(invalid)
     }
@@ -114,7 +114,7 @@ impl StoreSyncHandler for StoreHandler {
         self.guard.admit_call()?;
         let routing = self.view.routing();
         if !routing.is_serving() {
-            return Err(refused("this node has not joined its network yet"));
+            return Err(refused("this node has not joined its cluster yet"));
         }
         let current = routing.current();
         let read = routing.read_placement();
@@ -180,7 +180,7 @@ impl StoreSyncHandler for StoreHandler {
         let routing = self.view.routing().clone();
         if routing.me().generation != generation {
             return Err(refused(
-                "the process of that generation is not here any more",
+                "the call is for a different process (generation) than the one at this address",
             ));
         }
         let deadline = Instant::now() + FINISH_TIMEOUT;
@@ -237,7 +237,7 @@ impl StoreSyncHandler for StoreHandler {
     ) -> thrift::Result<wire::RecentWrites> {
         let pull = Pull::try_from(pull).map_err(invalid)?;
         let place =
-            u64::try_from(place).map_err(|_| invalid("the place must not be negative".into()))?;
+            u64::try_from(place).map_err(|_| invalid("`place` must not be negative".into()))?;
         let writes = self.dedup.writes_for(&pull, place);
         writes.ok_or_else(|| refused("this node is not ready to send"))
     }

@@ -1,4 +1,5 @@
-//! `StoreHandler`: the store as a service, extended from the locator as a user's would be.
+//! `StoreHandler`: serves the store over Thrift. It extends the locator service in the same way as a
+//! user-defined service would.
 
 mod codec;
 mod fast_path;
@@ -27,15 +28,15 @@ use crate::store::placement::NodeId;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
 
-/// The service type of a store. It also names the protocol between nodes, whose number is 1.
+/// The store's service type. It also identifies version 1 of the protocol between nodes.
 ///
-/// The protocol grows by optional fields, and by methods whose callers go on without them
-/// ([`Error::is_unknown_method`]). A change that older nodes cannot ignore needs another type,
-/// `diststore.Store.v2`, which all released nodes refuse to join. A network may take that name only when
-/// its last older node has left.
+/// The protocol can be extended with optional fields, and with new methods as long as callers cope with peers
+/// that lack them ([`Error::is_unknown_method`]). A change that older nodes cannot ignore needs a new service
+/// type, `diststore.Store.v2`. All released nodes refuse to join a cluster of that type, so a cluster may
+/// switch to it only after its last older node has left.
 pub const SERVICE: &str = "diststore.Store";
 
-/// A store node. A cheap handle; clones are the same store.
+/// The Thrift handler of a store node. Cloning it is cheap, and all clones share the same store.
 #[derive(Clone)]
 pub struct StoreHandler {
     store: Arc<Store>,
@@ -51,7 +52,7 @@ impl Deref for StoreHandler {
 }
 
 impl StoreHandler {
-    /// Serves this store.
+    /// Creates a handler that serves `store`.
     pub fn new(store: Store) -> StoreHandler {
         StoreHandler {
             store: Arc::new(store),
@@ -59,14 +60,14 @@ impl StoreHandler {
         }
     }
 
-    /// What would be lost if the process ended now, as a sentence.
+    /// Returns a sentence that describes what would be lost if the process exited now.
     pub fn at_risk(&self) -> String {
         let keys = counted(self.storage.table.keys(), "key");
         match self.view.routing().replicas() {
             Some(1) | None => format!("no other node holds the {keys} here"),
             Some(copies) => {
                 format!(
-                    "until they are copied again, there is one copy less than {copies} of {keys}"
+                    "{keys} will be missing one of {copies} replicas until the cluster has rebalanced"
                 )
             }
         }
@@ -113,7 +114,7 @@ impl LocatorHandler for StoreHandler {
 
     fn may_join(&self, peer: &Location) -> Result<(), Error> {
         let dialer = self.view.node.dialer();
-        // A peer without a reply is found out later, and a legacy node has none.
+        // A failure is ignored here: joining detects an unreachable peer later, and legacy nodes have no `stats`.
         let stats = dialer.call(StoreSyncClient::new, peer, |peer| peer.stats(false));
         stats.map_or(Ok(()), |stats| {
             let replicas = stats.replicas.map(|replicas| replicas as usize);
@@ -128,7 +129,7 @@ impl LocatorHandler for StoreHandler {
 
     fn joined(&self, bootstrapped: bool) {
         let has_called = self.restart.call_members_if_forced();
-        // The node may also have taken another time since the store was made.
+        // The generation also changes if the node has adopted a different time since the store was created.
         if has_called || self.view.routing().me().generation != self.view.node.generation() {
             self.view.node.wait_until_published(Duration::from_secs(10));
             self.members.update_rebalance();
@@ -146,7 +147,7 @@ impl LocatorHandler for StoreHandler {
     fn ring_changed(&self, changes: &[Event]) {
         self.members.update_rebalance();
         self.legacy.update_doubts();
-        // Afterwards: a call that fails here must not call the same node again.
+        // Close connections only after the update, so that an interrupted call does not retry the same node.
         for change in changes {
             if change.kind == EventKind::Down {
                 self.peers.close_connections(&change.location);

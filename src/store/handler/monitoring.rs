@@ -1,4 +1,4 @@
-//! What a store node tells of itself: its metrics and health by HTTP, and its `stats`.
+//! Reports the state of a store node: metrics and health over HTTP, and the reply to the `stats` call.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use crate::store::status::store::StoreStatus;
 use crate::store::store::Store;
 use crate::sys::Mutex;
 
-/// A store as a source of what is shown.
+/// Supplies a store's data to the HTTP server.
 pub(crate) struct VisibleStore {
     store: Arc<Store>,
-    /// The last status, from which follows how fast a rebalance is. Not held during a call.
+    /// The previous status, used to compute the speed of a rebalance. The lock is not held during a call.
     before: Mutex<Option<StoreStatus>>,
 }
 
@@ -89,16 +89,17 @@ impl Source for VisibleStore {
         metrics.add("members_out_of_reach", store.view.node.out_of_reach_count());
     }
 }
-/// What a node replies to `stats`.
+
+/// Builds this node's reply to `stats`.
 pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats {
-    // Otherwise a node could seem settled that has not taken over a change of its ring.
+    // Without this wait, the node could report that it is settled before it has processed a ring change.
     store.view.wait_for_members(MEMBERS_TIMEOUT);
     let routing = store.view.routing().clone();
     let phase = match is_decision_due(&store.view.node, &routing) {
         true => Phase::Installed,
         false => routing.phase(),
     };
-    // A node that waits for other members has its keys in the table that it read from disk.
+    // While a restarted node waits for other members, its keys are still in the table recovered from disk.
     let recovered = store.storage.recovered.load_full();
     let recovered = recovered
         .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
@@ -133,7 +134,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     }
 }
 
-/// The keys with a value whose primary this node is; an estimate, if there are many.
+/// Counts the keys with a value for which this node is the primary. For a large table this is an estimate.
 fn primary_keys(store: &Store) -> usize {
     let routing = store.view.routing();
     let (current, me) = (routing.current(), routing.me());
@@ -141,7 +142,7 @@ fn primary_keys(store: &Store) -> usize {
     store.storage.table.count(is_primary)
 }
 
-/// The members that may be on the other side of a split, or that this node waits for.
+/// Returns the members that may be on the other side of a network partition, or that this node is waiting for.
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
     let all = [

@@ -1,8 +1,8 @@
-//! Calls to legacy nodes: one connection for each group of calls, and short timeouts.
+//! Makes calls to legacy nodes, with short timeouts and a new connection for each group of calls.
 //!
-//! A legacy node serves one connection to its end before it accepts the next, and nobody else
-//! while it forwards a call. So a failed call says little about it, but costs its caller time:
-//! the next calls leave it out for a moment.
+//! A legacy node serves one connection until it closes, and it serves no one while it forwards a call. A failed
+//! call therefore says little about the node's health, but it does cost the caller time. After a failure, the
+//! node is skipped for a moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,29 +25,30 @@ use crate::store::types::Client;
 use crate::store::versions::{Entry, written_at};
 use crate::sys::{Instant, Mutex};
 
-/// For each call of a connection. A read makes two to a node that does not reply, at most.
+/// The timeouts for each call to a legacy node. A read makes at most two calls to a node that does not reply.
 pub(super) const TIMEOUTS: Timeouts = Timeouts::of_millis(200, 300);
 
-/// The same when the last of our nodes hands its keys over: nobody else waits, and a value may be long.
+/// The timeouts for the final handoff to legacy nodes. They are longer because no client is waiting and values
+/// may be large.
 pub(super) const HANDOVER_TIMEOUTS: Timeouts = Timeouts::of_millis(200, 5_000);
 
-/// After this time the calls of one read or write start no more: the rest of a read is answered
-/// from our copies, the rest of a write is put later.
+/// After this time, a read or write starts no more calls to legacy nodes. The remaining keys of a read are
+/// answered from our replicas, and the remaining keys of a write are sent later.
 const CALLS_TIME: Duration = Duration::from_millis(300);
 
-/// Puts that are confirmed together: a legacy node takes some milliseconds for them.
+/// The number of puts that one `ping` confirms. A legacy node processes them in a few milliseconds.
 const PUTS: usize = 64;
 
-/// The version of what only a legacy node holds: older than any of ours.
+/// The version given to a value that exists only on a legacy node. It is older than any version of ours.
 const UNVERSIONED: i64 = 1;
 
-/// The legacy nodes of this network. Shared by threads.
+/// Manages the cluster's legacy nodes. It is shared between threads.
 pub(crate) struct LegacyNodes {
     pub(super) view: Arc<View>,
     pub(super) storage: Arc<Storage>,
-    /// What they may lack. Held to look or to change, never during a call.
+    /// Tracks the writes that legacy nodes may have missed. Locked briefly, and never during a call.
     pub doubts: Mutex<LagTracker>,
-    /// Their values that are still to be written. Held likewise.
+    /// Values from legacy nodes that still have to be written. Locked briefly, and never during a call.
     pub waiting_puts: Mutex<WaitingPuts>,
 }
 
@@ -61,7 +62,8 @@ impl LegacyNodes {
         })
     }
 
-    /// Are there legacy nodes? The ring has the first one before any thread of the store has heard of it.
+    /// Returns true if the cluster has legacy nodes. The first legacy node appears on the ring before the store
+    /// is notified, so this method updates the lag tracker if necessary.
     pub fn is_mixed(&self) -> bool {
         if self.view.node.has_legacy() && !self.doubts.lock().has_peers() {
             self.update_doubts();
@@ -69,7 +71,7 @@ impl LegacyNodes {
         self.doubts.lock().has_peers()
     }
 
-    /// Takes over what is known of legacy nodes, and the ring.
+    /// Updates the lag tracker with the current legacy members and the current ring.
     pub fn update_doubts(&self) {
         let has_some = self.view.node.has_legacy() || self.doubts.lock().has_peers();
         let members = match has_some {
@@ -81,9 +83,9 @@ impl LegacyNodes {
         doubts.update(me, &members, &ring, self.view.node.time());
     }
 
-    /// Replaces entries of ours by what legacy nodes hold, where that counts. Called for keys
-    /// that this node reads as an owner. Blocks for a second at most.
-    /// Our nodes `copy` what is new to them.
+    /// Replaces entries in `held` with the values on legacy nodes, wherever those values take precedence. It is
+    /// called for keys that this node reads as a replica, and blocks for at most one second. If `copy` is true,
+    /// any new value is also queued to be written to our replicas.
     pub fn read_from_legacy(&self, keys: &[Key<'_>], held: &mut [Option<Entry>], copy: bool) {
         if !self.view.node.has_legacy() {
             return;
@@ -108,13 +110,13 @@ impl LegacyNodes {
                 Ok(())
             });
             if let Err(e) = read {
-                debug!("not read from a legacy node: {e}");
+                debug!("could not read from a legacy node: {e}");
             }
         }
     }
 
-    /// Puts entries to the legacy nodes that their keys belong to, and waits until those have
-    /// processed them. Called at the primary of the keys, before the entries are applied.
+    /// Sends entries to the legacy nodes that own their keys, and waits until the puts have been processed. The
+    /// primary calls this before it applies the entries.
     pub fn put_to_legacy_owners(&self, entries: &[(Key<'_>, &Entry)]) {
         let deadline = Instant::now() + CALLS_TIME;
         for (peer, indexes) in self.by_legacy_owner(entries.iter().map(|(key, _)| *key)) {
@@ -122,20 +124,20 @@ impl LegacyNodes {
                 self.check_ring_after_change(&peer, client)?;
                 for some in indexes.chunks(PUTS) {
                     if Instant::now() >= deadline {
-                        return Err("there are too many for one write".into());
+                        return Err("there are too many keys to send during one write".into());
                     }
                     for index in some {
                         let (key, entry) = &entries[*index];
                         let value = entry.value.as_deref().unwrap_or_default();
                         client.put(key.bytes.to_vec(), value.to_vec())?;
                     }
-                    // It processes what arrives on a connection in order.
+                    // A legacy node processes calls in order, so the reply to a ping confirms the puts.
                     client.ping()?;
                 }
                 Ok(())
             });
             if let Err(e) = put {
-                debug!("not put to a legacy node yet: {e}");
+                debug!("could not send a write to a legacy node, and will retry later: {e}");
                 let times = indexes.iter().map(|index| entries[*index].1.version);
                 if let Some(oldest) = times.map(written_at).min() {
                     self.doubts.lock().add(&peer, oldest, self.view.node.time());
@@ -144,7 +146,8 @@ impl LegacyNodes {
         }
     }
 
-    /// A write was undone by that version. The legacy node that its key belongs to has the value still.
+    /// Records that `version` rolled back a write. The key's legacy owner still has the rolled-back value, so
+    /// the key must be sent to it again.
     pub fn on_undone(&self, key: Key<'_>, version: i64) {
         if let Some(peer) = self.legacy_owner(key) {
             self.doubts
@@ -156,7 +159,7 @@ impl LegacyNodes {
     /// Makes calls on one connection to a legacy node.
     ///
     /// # Errors
-    /// A call failed, or the node is not called at present.
+    /// Fails if a call fails, or if the node is currently being skipped.
     pub(super) fn call_legacy<T>(
         &self,
         peer: &Location,
@@ -178,9 +181,9 @@ impl LegacyNodes {
         result
     }
 
-    /// A legacy node with another ring forwards calls, perhaps to this node, and would seem to
-    /// have what it asks this node for. As a leaving node of the original does, this node tells
-    /// it first that it leaves.
+    /// Fails unless the legacy node has the same ring as this node. With a different ring it would forward our
+    /// calls, perhaps back to this node, and would appear to hold values that it does not have. If this node is
+    /// leaving, it first asks the legacy node to remove it from the ring, as a leaving legacy node would.
     pub(super) fn check_ring(&self, peer: &Location, client: &mut Client) -> thrift::Result<()> {
         let ring = self.view.node.ring();
         let me = self.view.node.location();
@@ -196,12 +199,12 @@ impl LegacyNodes {
         if is_same {
             Ok(())
         } else {
-            Err(format!("{peer} has another ring").into())
+            Err(format!("{peer} has a different hash ring than this node").into())
         }
     }
 
-    /// A legacy node that does not know of a change yet forwards what it is asked, perhaps to a
-    /// node that does not reply, and waits for that for ever.
+    /// Compares the rings if ours has changed recently. A legacy node that has not heard of the change could
+    /// forward our call to a node that does not reply, and would then wait forever.
     fn check_ring_after_change(&self, peer: &Location, client: &mut Client) -> thrift::Result<()> {
         if self.doubts.lock().has_ring_changed(self.view.node.time()) {
             self.check_ring(peer, client)?;
@@ -209,13 +212,13 @@ impl LegacyNodes {
         Ok(())
     }
 
-    /// The legacy node that the key belongs to, if there is one.
+    /// Returns the key's owner on the ring if that owner is a legacy node.
     fn legacy_owner(&self, key: Key<'_>) -> Option<Location> {
         let owner = self.view.node.ring().owner_at(key.point).cloned()?;
         self.view.node.is_legacy(&owner).then_some(owner)
     }
 
-    /// The indexes of the keys that belong to legacy nodes, by these.
+    /// Groups the indexes of `keys` by legacy owner. Keys without a legacy owner are left out.
     fn by_legacy_owner<'a>(
         &self,
         keys: impl Iterator<Item = Key<'a>>,
@@ -229,8 +232,8 @@ impl LegacyNodes {
         groups
     }
 
-    /// Can the legacy node have another value that counts? The key's primary asks it, unless it
-    /// may lack our entry; others do if they have none.
+    /// Returns true if a read must also ask the legacy node. Any replica asks if it has no entry for the key.
+    /// If there is an entry, only the primary asks, and only if the legacy node cannot have missed that entry.
     fn should_ask(&self, peer: &Location, key: Key<'_>, held: &Option<Entry>) -> bool {
         let routing = self.view.routing();
         let primary = routing.primary(key);
@@ -250,7 +253,7 @@ impl LegacyNodes {
         let known = held.as_ref().and_then(|entry| entry.value.as_deref());
         if value.is_empty() {
             if known.is_some_and(|known| !known.is_empty()) {
-                // It has lost the value, and perhaps others.
+                // The legacy node has lost this value, so it may have lost others too.
                 let now = self.view.node.time();
                 self.doubts.lock().add(peer, now, now);
             }

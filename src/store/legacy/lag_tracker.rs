@@ -1,9 +1,8 @@
-//! `LagTracker`: which writes a legacy node may not have.
+//! `LagTracker`: tracks which writes each legacy node may have missed.
 //!
-//! For each legacy node this is one time: writes of our nodes since then may be missing there.
-//! There is none when all is in place. A node that returns is in doubt about all that was
-//! written since it was last heard, so its own values do not count for those keys until they
-//! have been put to it.
+//! The tracker keeps one timestamp per legacy node, and any write since that time may be missing on the node.
+//! A node that is up to date has no timestamp. When a legacy node returns, it may have missed every write since
+//! it was last heard from. Its values for those keys are ignored until the writes have been resent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,73 +13,72 @@ use crate::membership::{Member, Status};
 use crate::store::placement::Key;
 use crate::store::versions::{Entry, written_at};
 
-/// When a legacy node turns out not to reply, writes of this time before may not have arrived.
-/// Six seconds, in milliseconds: longer than it takes to find out.
+/// When a legacy node is found to be unresponsive, the writes of the preceding six seconds may not have reached
+/// it. This is longer than failure detection takes. In milliseconds.
 const MARGIN: i64 = 6_000;
 
-/// After a failed call a legacy node is not called for this time, in milliseconds: a second
-/// call would wait as long.
+/// How long a legacy node is skipped after a failed call, in milliseconds. An immediate second call would
+/// only time out again.
 const PAUSE_AFTER_FAILURE: i64 = 500;
 
-/// How long a legacy node takes at most to hand keys over after the ring has changed, in
-/// milliseconds. Ten seconds.
+/// The longest time that a legacy node takes to hand keys over after a ring change, in milliseconds.
 const HANDOVER: i64 = 10_000;
 
-/// How much earlier than this node a legacy node may notice a change, in milliseconds.
+/// How much earlier than this node a legacy node may notice a ring change, in milliseconds.
 const NOTICE: i64 = 1_000;
 
-/// How long a legacy node that has joined or returned is put again what it may lack, and how
-/// often, in milliseconds: another legacy node may still put an older value to it.
+/// For how long, and how often, writes are resent to a legacy node that has joined or returned, in
+/// milliseconds. One resend is not enough, because another legacy node may still hand it an older value.
 const REPEAT: i64 = HANDOVER;
 const REPEAT_INTERVAL: i64 = 500;
 
-/// What this node knows of each legacy node. All times are milliseconds since 1970.
+/// Tracks the missed writes of each legacy node. All times are in milliseconds since 1970.
 #[derive(Debug, Default)]
 pub struct LagTracker {
     peers: BTreeMap<Location, Peer>,
     ring: Arc<HashRing<Location>>,
-    /// Nodes that were added to the ring or removed lately, and when that was noticed.
+    /// The nodes that were recently added to or removed from the ring, with the time when that was noticed.
     changes: BTreeMap<Location, i64>,
     /// The ring before these changes.
     before: HashRing<Location>,
 }
 
-/// What is known of one legacy node.
+/// The tracked state of one legacy node.
 #[derive(Debug)]
 struct Peer {
-    /// The incarnation of its record, and whether it is alive by that.
+    /// The incarnation in the node's membership record, and whether that record says that it is alive.
     incarnation: i64,
     is_alive: bool,
-    /// Writes since then may be missing there.
+    /// Writes since this time may be missing on the node.
     unsure_since: Option<i64>,
-    /// Counts the reasons for doubt.
+    /// Counts the events that may have caused missed writes, so that an event during a resend is not lost.
     reasons: u64,
-    /// It is not called until then.
+    /// The node is not called until this time.
     paused_until: i64,
-    /// What it may lack was put to it, and is put again, but not until then.
+    /// True once the missed writes have been resent. The resend is repeated at `repeat_at`, until `repeat_until`.
     is_repeat: bool,
     repeat_at: i64,
     repeat_until: i64,
-    /// It has missed writes since the first time. Until the second one it may put older values.
+    /// The node has missed writes since the first time, and may hand over stale values until the second time.
     missed: (i64, i64),
 }
 
-/// A legacy node that is to be put what it may not have.
+/// A legacy node that needs its missed writes resent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lag {
     /// The legacy node.
     pub peer: Location,
-    /// Writes since then may be missing there.
+    /// Writes since this time may be missing on the node.
     pub since: i64,
-    /// It was put all that it might lack since the last reason for doubt.
+    /// True if the writes have already been resent once since the node last missed any.
     pub is_repeat: bool,
-    /// To be passed to [`LagTracker::resolve`].
+    /// A snapshot of the node's event counter, which [`LagTracker::resolve`] uses to detect newer misses.
     pub reasons: u64,
 }
 
 impl LagTracker {
-    /// Takes over the records of all legacy nodes, and the ring, to which `me` was the last to be
-    /// added at first.
+    /// Updates the tracker with the membership records of all legacy nodes, and with the current ring. The
+    /// first call assumes that `me` is the node most recently added to the ring.
     pub fn update(
         &mut self,
         me: &Location,
@@ -99,8 +97,9 @@ impl LagTracker {
         }
     }
 
-    /// The ring has changed. Until all knew, writes may have gone by the ring before; a node that
-    /// is gone may have failed to put some; and legacy nodes may put older values to each other.
+    /// Marks all legacy nodes as lagging after a ring change. Writes may have been routed by the old ring until
+    /// every node heard of the change. A departed node may also have failed to send some writes, and legacy
+    /// nodes may hand stale values to each other.
     fn doubt_all(&mut self, now: i64) {
         let first = self.changes.values().min().unwrap_or(&now) - NOTICE;
         let is_gone = self.changes.keys().any(|node| !self.ring.contains(node));
@@ -117,7 +116,7 @@ impl LagTracker {
         }
     }
 
-    /// The legacy nodes that may be handing keys over: live ones, and those of the last changes.
+    /// Returns the legacy nodes that may be handing keys over: those that are alive, or recently joined or left.
     fn handing_over(&self, now: i64) -> impl Iterator<Item = &Peer> {
         let is_recent = move |at: &i64| now - at <= HANDOVER;
         let active = self.peers.iter().filter(move |(node, peer)| {
@@ -147,7 +146,7 @@ impl LagTracker {
         self.before = ring.updated(removed, &added);
     }
 
-    /// A write of that time did not reach the legacy node.
+    /// Records that a write made at `since` did not reach the legacy node.
     pub fn add(&mut self, peer: &Location, since: i64, now: i64) {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.doubt(since);
@@ -155,46 +154,46 @@ impl LagTracker {
         }
     }
 
-    /// A call to the legacy node failed.
+    /// Records a failed call, so that the legacy node is skipped for a moment.
     pub fn on_failure(&mut self, peer: &Location, now: i64) {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.paused_until = now + PAUSE_AFTER_FAILURE;
         }
     }
 
-    /// May the legacy node be called now?
+    /// Returns true if the legacy node is alive and is not being skipped.
     pub fn may_call(&self, peer: &Location, now: i64) -> bool {
         self.peers
             .get(peer)
             .is_some_and(|peer| peer.is_alive && peer.paused_until <= now)
     }
 
-    /// May the legacy node lack this entry of ours, so that its own value does not count?
+    /// Returns true if the legacy node may have missed `entry`, in which case its own value must be ignored.
     pub fn may_lack(&self, peer: &Location, entry: &Entry) -> bool {
         let since = self.peers.get(peer).and_then(|peer| peer.unsure_since);
         since.is_some_and(|since| written_at(entry.version) >= since)
     }
 
-    /// Writes since then may be missing at the legacy node.
+    /// Returns the time since which the legacy node may have missed writes, or `None` if it is up to date.
     pub fn since(&self, peer: &Location) -> Option<i64> {
         self.peers.get(peer)?.unsure_since
     }
 
-    /// Is a legacy node known, whether it replies or not? It may hold keys that ours do not know.
+    /// Returns true if any legacy node is known. Even an unresponsive one may hold keys that our nodes lack.
     pub fn has_peers(&self) -> bool {
         !self.peers.is_empty()
     }
 
-    /// Has the ring changed lately, so that others may not know?
+    /// Returns true if the ring changed so recently that other nodes may not have heard of the change.
     pub fn has_ring_changed(&self, now: i64) -> bool {
         self.changes.values().any(|at| now - at <= HANDOVER)
     }
 
-    /// Did a legacy node hand this key over when it may not have had `entry` yet, which ours
-    /// have? Such a put is older than the entry. It cannot be told from a put of a client.
+    /// Returns true if an incoming put for `key` may be a handover from a legacy node that had not yet received
+    /// `entry`. Such a put carries an older value than `entry`, but looks exactly like a put from a client.
     pub fn is_late_handover(&self, key: Key<'_>, entry: &Entry, now: i64) -> bool {
         let written_at = written_at(entry.version);
-        // A node that has missed writes, because it hung or leaves, puts older values.
+        // A legacy node that missed writes while it was hung or leaving hands over stale values.
         let mut handing_over = self.handing_over(now);
         if handing_over.any(|peer| peer.has_missed(written_at, now)) {
             return true;
@@ -209,13 +208,14 @@ impl LagTracker {
             && written_at >= first - NOTICE
     }
 
-    /// Writes since then may be missing at some legacy node, so deletions must not be forgotten.
+    /// Returns the earliest time since which any legacy node may have missed writes. Tombstones written since
+    /// then must be kept.
     pub fn oldest(&self) -> Option<i64> {
         let since = self.peers.values().filter_map(|peer| peer.unsure_since);
         since.min()
     }
 
-    /// The legacy nodes that can be put what they may not have.
+    /// Returns the legacy nodes that are due for a resend and can be called now.
     pub fn open(&self, now: i64) -> Vec<Lag> {
         let callable = self.peers.iter().filter(|(at, _)| self.may_call(at, now));
         let callable = callable.filter(|(_, peer)| peer.repeat_at <= now);
@@ -230,14 +230,14 @@ impl LagTracker {
         callable.filter_map(doubt).collect()
     }
 
-    /// The legacy nodes that have all, as far as is known.
+    /// Returns the legacy nodes that can be called and are believed to be up to date.
     pub fn resolved(&self, now: i64) -> Vec<Location> {
         let callable = self.peers.iter().filter(|(at, _)| self.may_call(at, now));
         let sure = callable.filter(|(_, peer)| peer.unsure_since.is_none());
         sure.map(|(at, _)| at.clone()).collect()
     }
 
-    /// The legacy node has all that it may have lacked, unless there are new reasons for doubt.
+    /// Records a successful resend. It has no effect if the node has missed more writes in the meantime.
     pub fn resolve(&mut self, doubt: &Lag, now: i64) {
         let Some(peer) = self.peers.get_mut(&doubt.peer) else {
             return;
@@ -255,12 +255,12 @@ impl LagTracker {
 
     fn update_member(&mut self, member: &Member, now: i64) {
         let is_alive = member.status == Status::Alive;
-        // This node may be the newcomer.
+        // While our ring is still empty, it is this node that is joining, and not the legacy node.
         let is_newcomer = !self.ring.is_empty();
         let peer = self.peers.entry(member.location.clone()).or_insert(Peer {
             incarnation: member.incarnation,
             is_alive,
-            // If it does not reply now, it was alive when its record was written.
+            // For an unresponsive node, the last known sign of life is the time of its membership record.
             unsure_since: Some(if is_alive { now } else { member.incarnation } - NOTICE),
             reasons: 0,
             paused_until: 0,
@@ -280,7 +280,7 @@ impl LagTracker {
 }
 
 impl Peer {
-    /// It misses what it is in doubt about, for as long as it may take to hand keys over.
+    /// Records that the node has missed writes, and may hand over stale values for the length of a handover.
     fn miss(&mut self, now: i64) {
         let since = self.unsure_since.unwrap_or(i64::MAX);
         let before = if now <= self.missed.1 {
@@ -369,7 +369,7 @@ mod tests {
         assert!(doubts.may_call(&location(1), NOW + PAUSE_AFTER_FAILURE));
     }
 
-    /// Which puts are late when node 2 has joined node 1, which is a legacy node.
+    /// Checks which puts count as late handovers after node 2 has joined the legacy node 1.
     fn check_late(doubts: &LagTracker) {
         let ring = ring(&[1, 2]);
         let names: Vec<String> = (0..50).map(|number| format!("key{number}")).collect();

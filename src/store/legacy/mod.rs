@@ -1,19 +1,19 @@
-//! Legacy nodes (of the original) in a store's network.
+//! Supports clusters that contain legacy nodes, which run the Python program of 2009.
 //!
-//! They are on the ring, so keys belong to them too, and their clients look for these keys
-//! there. A legacy node is never counted as a copy: our nodes keep all copies of such a key as
-//! of any other. The primary of the key among ours keeps the legacy node in step with them:
+//! Legacy nodes are on the hash ring, so they own some keys, and legacy clients look for those keys on them. A
+//! legacy node never counts as a replica: our nodes keep the full number of replicas of every key. The key's
+//! primary, which is always one of our nodes, keeps the legacy owner up to date:
 //!
-//! * it puts every write to the legacy node ([`calls`]);
-//! * a read asks the legacy node too, whose clients may have put another value there;
-//! * it puts again what the legacy node may not have ([`sync`]), because puts are never
-//!   acknowledged, and a legacy node that has hung or restarted has missed some;
-//! * until that is done, our own entry counts for what was written meanwhile ([`doubts`]).
+//! * It sends every write to the legacy node ([`calls`]).
+//! * It also asks the legacy node on a read, because a legacy client may have put another value there.
+//! * It resends writes that the legacy node may have missed ([`sync`]). Legacy nodes never acknowledge a put,
+//!   and they miss puts while they hang or restart.
+//! * Until the resend is complete, it trusts our own entry for the affected keys ([`lag_tracker`]).
 //!
-//! A legacy node that gives up a key puts it to the new owner by a one-way `put` and deletes it
-//! at once. So a put that arrives while this node does not serve yet is kept ([`puts`]).
+//! When a legacy node hands a key over, it sends a one-way `put` to the new owner and deletes the key
+//! immediately. A put that arrives before this node is serving must therefore be queued ([`puts`]).
 //!
-//! Calls `cluster` and `storage`.
+//! This module depends on `cluster` and `storage`.
 
 mod calls;
 mod lag_tracker;

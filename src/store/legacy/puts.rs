@@ -1,17 +1,17 @@
-//! `WaitingPuts`: values of legacy nodes that are still to be written.
+//! `WaitingPuts`: a queue of values from legacy nodes that still have to be written.
 //!
-//! A legacy node that hands keys over deletes them as soon as it has sent them, so a put that
-//! arrives when it cannot be executed may be the only copy. It waits until the node serves, and
-//! is executed unless the key was written later. So does a value that a read has found at a
-//! legacy node: our nodes keep copies of it from then on.
+//! A legacy node deletes a key as soon as it has handed it over. A put that cannot be executed on arrival may
+//! therefore hold the only copy of the value. The put waits here until this node is serving, and is then
+//! executed unless the key has been written since. Values that a read finds on a legacy node are queued in the
+//! same way, so that our nodes replicate them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The most bytes of keys and values that wait. 64 MiB.
+/// The maximum total size of the queued keys and values: 64 MiB.
 const MAX_BYTES: usize = 64 * 1024 * 1024;
 
-/// Estimated bytes of one put beyond its key and value.
+/// The estimated memory for one put in addition to its key and value, in bytes.
 const OVERHEAD: usize = 100;
 
 /// The latest waiting put of each key.
@@ -21,20 +21,20 @@ pub struct WaitingPuts {
     bytes: usize,
 }
 
-/// A put that waits.
+/// A queued put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WaitingPut {
     /// The value.
     pub value: Vec<u8>,
-    /// When it arrived, in milliseconds since 1970.
+    /// When the put arrived, in milliseconds since 1970.
     pub at: i64,
-    /// If a read has found it at the legacy node that the key belongs to: the version that our
-    /// nodes had then, 0 for none.
+    /// Set if a read found the value on the key's legacy owner. It is the version that our nodes had at that
+    /// time, or 0 if they had no entry.
     pub seen: Option<i64>,
 }
 
 impl WaitingPuts {
-    /// Adds a put, in place of an earlier one of the key. False if there is no room for it.
+    /// Queues a put, replacing any earlier put for the same key. Returns false if the queue is full.
     pub fn add(&mut self, key: Vec<u8>, put: WaitingPut) -> bool {
         let freed = self.puts.get(&key).map_or(0, |earlier| size(&key, earlier));
         let size = size(&key, &put);
@@ -47,14 +47,14 @@ impl WaitingPuts {
         has_room
     }
 
-    /// Adds a put if none of the key waits and there is room for it.
+    /// Queues a put unless the key already has one or the queue is full.
     pub fn add_if_none(&mut self, key: &[u8], put: WaitingPut) {
         if !self.contains(key) {
             self.add(key.to_vec(), put);
         }
     }
 
-    /// The next put after that of this key, in the order of keys.
+    /// Returns the first put whose key sorts after `key`, or the very first put if `key` is `None`.
     pub fn after(&self, key: Option<&[u8]>) -> Option<(Vec<u8>, WaitingPut)> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         let mut later = self.puts.range::<[u8], _>((start, Bound::Unbounded));
@@ -69,12 +69,12 @@ impl WaitingPuts {
         }
     }
 
-    /// Does a put of this key wait?
+    /// Returns true if a put is queued for `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.puts.contains_key(key)
     }
 
-    /// How many puts wait.
+    /// Returns the number of queued puts.
     pub fn len(&self) -> usize {
         self.puts.len()
     }

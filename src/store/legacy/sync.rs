@@ -1,4 +1,4 @@
-//! Keeping legacy nodes in step: they get what they may lack, and are checked for the rest.
+//! Keeps legacy nodes up to date: resends writes that they may have missed, and spot-checks their other keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,42 +19,42 @@ use crate::store::types::Client;
 use crate::store::versions::{Entry, written_at};
 use crate::sys::Instant;
 
-/// The time between two looks at the legacy nodes.
+/// The time between two rounds of syncing the legacy nodes.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The most keys of one connection: it keeps the legacy node from all others.
+/// The maximum number of keys per connection. A legacy node serves no one else while a connection is open.
 const KEYS: usize = 64;
 
-/// The most bytes of the entries of one page of the table.
+/// The maximum size of one page of entries read from the table, in bytes.
 const PAGE: usize = 256 * 1024;
 
-/// The most bytes of the entries that are checked at a time: some dozens, or a single larger one.
+/// The maximum size of the entries in one spot check, in bytes: a few dozen small entries, or one large entry.
 const CHECK_PAGE: usize = 8 * 1024;
 
-/// The time between two checks of some keys that a legacy node should have.
+/// The time between two spot checks of a legacy node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the last node of ours tries to hand its keys over without any success.
+/// The last non-legacy node gives up its handoff after this long without progress.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
 
 /// The time between two log lines about the progress.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a key that is being written is waited for.
+/// How long to wait for the lock of a key that is being written.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// What became of the keys of one connection.
+/// Counts the results of syncing a group of keys to a legacy node.
 #[derive(Default)]
 struct Synced {
-    /// Keys with values that the legacy node had or has now.
+    /// Keys with a value that the legacy node already had or has now received.
     in_place: usize,
-    /// Keys that were put to it.
+    /// Keys that were sent to the legacy node.
     put: usize,
-    /// Keys that it does not have though they were put to it, or that were being written.
+    /// Keys that must be retried, because the put did not take effect or the key was being written.
     open: usize,
 }
 
-/// Checks some keys at a time.
+/// Spot-checks the legacy nodes, a few keys at a time.
 #[derive(Default)]
 pub(crate) struct Checker {
     checked_at: Option<Instant>,
@@ -63,7 +63,7 @@ pub(crate) struct Checker {
 }
 
 impl LegacyNodes {
-    /// Puts to legacy nodes what they may lack, and checks some other keys. Blocks for these calls.
+    /// Resends the writes that legacy nodes may have missed, and runs a spot check. Blocks during the calls.
     pub fn sync(&self, checker: &mut Checker) {
         let open = self.doubts.lock().open(self.view.node.time());
         for doubt in open {
@@ -74,11 +74,11 @@ impl LegacyNodes {
         checker.check_if_due(self);
     }
 
-    /// Hands all keys to the legacy nodes that they belong to now, as the last node of ours.
-    /// Blocks until they are in place, or until there is no progress for a while.
+    /// Hands all keys over to their legacy owners. The last non-legacy node calls this when it leaves. Blocks
+    /// until all keys have arrived, or until there has been no progress for a while.
     ///
     /// # Errors
-    /// How many keys could not be handed over.
+    /// Returns [`Error::NotHandedOver`] with the number of keys that could not be handed over.
     pub fn hand_over_to_legacy(&self) -> Result<usize, Error> {
         let mut progress = (0, Instant::now());
         loop {
@@ -100,7 +100,7 @@ impl LegacyNodes {
         }
     }
 
-    /// The last node of ours has nobody to ask where a put belongs.
+    /// Applies the queued puts to the local table, because the last non-legacy node has no primary to send them to.
     fn apply_waiting_puts(&self) {
         loop {
             let first = self.waiting_puts.lock().after(None);
@@ -119,17 +119,17 @@ impl LegacyNodes {
         }
     }
 
-    /// Puts to a legacy node what it may lack of the keys whose primary this node is. True if
-    /// all is in place.
+    /// Sends a legacy node the keys that it may be missing and for which this node is the primary. Returns true
+    /// if the legacy node has all of them afterwards.
     fn put_all_in_doubt(&self, doubt: &Lag) -> bool {
-        // Until the rebalance has copied them, this node does not know all keys that it owns.
+        // This node does not have all of its keys until the rebalance has copied them.
         let placement_id = self.view.routing().current().id();
         let has_all = || {
             let routing = self.view.routing();
             routing.phase() >= Phase::Synced && routing.current().id() == placement_id
         };
         let mut put = 0;
-        // What it has missed comes first: only this node knows which writes those are.
+        // Send the missed writes before checking all other keys, because only this node knows which they are.
         let all = (!doubt.is_repeat).then_some(0);
         for written_since in [doubt.since].into_iter().chain(all) {
             let mut cursor = Some(Cursor::default()).filter(|_| has_all());
@@ -139,7 +139,7 @@ impl LegacyNodes {
                     Ok(synced) if synced.open == 0 => put += synced.put,
                     Ok(_) => return false,
                     Err(e) => {
-                        debug!("a legacy node does not have all yet: {e}");
+                        debug!("could not bring a legacy node up to date yet: {e}");
                         return false;
                     }
                 }
@@ -148,7 +148,7 @@ impl LegacyNodes {
         }
         if put > 0 {
             info!(
-                "put {} to the legacy node {}",
+                "sent {} to the legacy node {}",
                 counted(put, "key"),
                 doubt.peer
             );
@@ -156,8 +156,8 @@ impl LegacyNodes {
         has_all() && !self.view.is_stopped()
     }
 
-    /// Returns how many keys are in place at legacy nodes. Tries a page again until there is no progress
-    /// for a while.
+    /// Makes one pass over all keys, and returns how many of them the legacy nodes have. A page that fails is
+    /// retried until there has been no progress for a while.
     fn hand_over_once(&self) -> usize {
         let (mut in_place, mut logged_at) = (0, Instant::now());
         let mut done_at = Instant::now();
@@ -176,7 +176,7 @@ impl LegacyNodes {
                     Err(_) if !self.view.node.is_legacy(&peer) || self.view.is_stopped() => break,
                     Err(_) if done_at.elapsed() > GIVE_UP_AFTER => break,
                     Err(e) => {
-                        debug!("a legacy node does not take all yet: {e}");
+                        debug!("could not hand keys over to a legacy node yet: {e}");
                         self.view.rest(SYNC_INTERVAL);
                         cursor = Some(at);
                     }
@@ -191,9 +191,9 @@ impl LegacyNodes {
         in_place
     }
 
-    /// Some keys that were written since then, belong to a legacy node and are this node's to
-    /// give: those whose primary it is or, when none of our nodes is left, all. And where the
-    /// next ones start.
+    /// Returns one page of the keys that `peer` owns and that were written at or after `written_since`, and the
+    /// cursor for the next page. It includes only keys for which this node is the primary, unless no primary
+    /// is left.
     fn keys_for(
         &self,
         peer: &Location,
@@ -216,8 +216,8 @@ impl LegacyNodes {
         (recent.map(|(key, _)| key).collect(), page.next)
     }
 
-    /// Compares these keys with what a legacy node has, and puts to it what it lacks. What was
-    /// written before `since` is only put where it has nothing.
+    /// Compares `keys` with the legacy node's values, and sends the values that differ. An entry written before
+    /// `since` is sent only if the legacy node has no value, because a legacy client may have overwritten it.
     fn sync_keys(
         &self,
         peer: &Location,
@@ -272,8 +272,8 @@ impl LegacyNodes {
 }
 
 impl Checker {
-    /// Checks some keys of each legacy node that should have all. If it lacks one, all are put
-    /// to it.
+    /// Spot-checks a few keys on each legacy node that is believed to be up to date. If a key is missing, the
+    /// node is scheduled for a full sync.
     fn check_if_due(&mut self, nodes: &LegacyNodes) {
         let is_due = |at: Instant| at.elapsed() >= CHECK_INTERVAL;
         if !self.checked_at.is_none_or(is_due) {

@@ -1,15 +1,15 @@
-//! `Table`: the keys that one node holds, in memory, shared by threads.
+//! `Table`: the in-memory map of the keys that one node holds. It is shared between threads.
 //!
-//! Keys are divided into stripes by the top bits of their points on the ring. Each stripe has
-//! a lock, which is held for one look-up or for one bounded scan. Within a stripe, keys are
-//! ordered by their points, then by their bytes, so a copy can resume after the last key it
-//! received, whatever has changed meanwhile.
+//! Keys are divided into stripes by the top bits of their position on the ring (their point). Each stripe has
+//! a lock, which is held for one lookup or one bounded scan. Within a stripe, keys are ordered by point and
+//! then by their bytes. A scan can therefore resume after its last key, however the table has changed since.
 //!
-//! A copy that a primary sends is *unfinished* at first: it must not be read before the write is
-//! finished (`storage::unfinished_copies`).
+//! A replicated write is *pending* when it arrives from the primary, and must not be read until it is
+//! committed (see `storage::pending_writes`). Names in this module say "unfinished" for pending, and
+//! "finished" for committed.
 //!
-//! A key and its value are one allocation. With its share of the tree's nodes a small key
-//! costs about 100 bytes beyond its own.
+//! A key and its value share one allocation. Including its share of the tree nodes, each key has about 100
+//! bytes of overhead.
 
 mod pages;
 mod row;
@@ -29,64 +29,64 @@ pub(crate) use self::pages::{PAGE, SMALL_PAGE};
 pub(crate) use self::row::Row;
 pub use self::row::Tombstone;
 
-/// Stripes of a table: enough that threads rarely meet in one, few enough that an empty
-/// table is small.
+/// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
+/// small.
 pub const STRIPES: usize = 256;
 
-/// The most keys that are counted one by one.
+/// Up to this many keys are counted exactly. In a larger table, the count is estimated.
 pub(super) const COUNTED: usize = 50_000;
 
-/// The points of each stripe that are looked at to estimate a larger number.
+/// The number of points sampled per stripe to estimate a count.
 const PROBES: usize = 64;
 
-/// The most keys scanned while one stripe is locked: about 50 µs.
+/// The maximum number of keys scanned while a stripe is locked. Scanning them takes about 50 µs.
 const LOCKED_SCAN: usize = 512;
 
-/// Where the copy of a table resumes: after this key of this stripe.
+/// The position at which a scan of the table resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cursor {
     /// The stripe to scan next.
     pub stripe: usize,
-    /// The last key scanned in it, if any.
+    /// The last key scanned in that stripe, or `None` to start at its beginning.
     pub after: Option<Vec<u8>>,
 }
 
 impl Cursor {
-    /// Larger for a later one.
+    /// Returns a value that orders cursors: a cursor further along in the table compares as greater.
     pub fn place(&self) -> (usize, Option<Key<'_>>) {
         (self.stripe, self.after.as_deref().map(Key::new))
     }
 }
 
-/// What a table has for a key.
+/// A key's entry in the table, and whether it is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
     /// The entry, which may be a tombstone.
     pub entry: Entry,
-    /// It may be read: it is no copy of a write that is not finished.
+    /// True if the write is committed, so that the entry may be read.
     pub is_finished: bool,
 }
 
-/// What became of a copy.
+/// The result of applying a replicated write to the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// The table has it now.
+    /// The table stored the entry.
     Kept,
-    /// The table had it already, and this says whether it is finished.
+    /// The table already had this version. The flag is true if it is committed.
     Known(bool),
-    /// The table has this larger version.
+    /// The entry was ignored, because the table has this higher version.
     Older(i64),
 }
 
-/// The keys that one node holds. Methods may be called from any thread; none holds a lock for
-/// more than a bounded scan of one stripe.
+/// The keys that one node holds. Methods may be called from any thread, and none of them holds a lock for
+/// longer than a bounded scan of one stripe.
 #[derive(Debug)]
 pub struct Table {
     stripes: Vec<Mutex<Stripe>>,
-    /// Keys with a value.
+    /// The number of keys with a value.
     keys: AtomicI64,
     tombstones: AtomicI64,
-    /// Values that expire.
+    /// The number of values that have an expiry time.
     expiring: AtomicI64,
     /// Estimated bytes of all keys, values and tombstones.
     bytes: AtomicI64,
@@ -108,12 +108,12 @@ impl Default for Table {
 }
 
 impl Table {
-    /// The entry of `key`, which may be a tombstone or unfinished.
+    /// Returns the entry for `key`, which may be a tombstone or a pending write.
     pub fn read(&self, key: Key<'_>) -> Option<Entry> {
         self.look_up(key).map(|held| held.entry)
     }
 
-    /// What the table has for `key`.
+    /// Returns the entry for `key`, and whether it is committed.
     pub fn look_up(&self, key: Key<'_>) -> Option<Held> {
         find(&self.stripe(stripe_of(key)), key).map(|row| Held {
             entry: row.entry(),
@@ -121,12 +121,12 @@ impl Table {
         })
     }
 
-    /// The version of the entry of `key`, which may be a tombstone.
+    /// Returns the version of the entry for `key`, which may be a tombstone.
     pub fn version(&self, key: Key<'_>) -> Option<i64> {
         find(&self.stripe(stripe_of(key)), key).map(|row| row.version)
     }
 
-    /// Has a key at that point this version, and is the write of it finished?
+    /// Returns true if some key at `point` has a committed entry with `version`.
     pub fn has_version(&self, point: u32, version: i64) -> bool {
         let stripe = self.stripe(stripe_at(point));
         let bytes = b"";
@@ -135,8 +135,8 @@ impl Table {
         rows.any(|row| row.version == version && row.is_finished())
     }
 
-    /// Keeps a finished `entry` unless the table has the same or a larger version. Returns whether
-    /// it was kept. A key has at most 4 GiB.
+    /// Stores `entry` as committed, unless the table has the same or a higher version. Returns true if it was
+    /// stored. A pending entry with the same version becomes committed. The key must be shorter than 4 GiB.
     pub fn apply(&self, key: Key<'_>, entry: Entry) -> bool {
         let version = entry.version;
         let (applied, _) = self.apply_row(Row::new(key, entry));
@@ -146,12 +146,12 @@ impl Table {
         applied == Applied::Kept
     }
 
-    /// Keeps a copy, which is unfinished, unless the table has the same or a larger version.
+    /// Stores a replicated write as pending, unless the table has the same or a higher version.
     pub fn apply_copy(&self, key: Key<'_>, entry: Entry) -> Applied {
         self.swap_in_copy(key, entry).0
     }
 
-    /// [`apply_copy`](Table::apply_copy), with the version that the key had before, or 0.
+    /// Like [`apply_copy`](Table::apply_copy), but also returns the key's previous version, or 0 if it had none.
     pub(crate) fn swap_in_copy(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
         let row = Row::new(key, entry);
         row.is_unfinished.set(true);
@@ -175,7 +175,7 @@ impl Table {
         (Applied::Kept, before)
     }
 
-    /// The write of that version is finished: it may be read, if the table still has it.
+    /// Marks the write with `version` as committed, if it is still the key's entry.
     pub fn finish(&self, key: Key<'_>, version: i64) {
         let stripe = self.stripe(stripe_of(key));
         if let Some(row) = find(&stripe, key)
@@ -185,16 +185,15 @@ impl Table {
         }
     }
 
-    /// How many bytes the table would grow by if `entry` were kept for `key`.
+    /// Returns how many bytes the table would grow by if `entry` were stored for `key`.
     pub fn growth(&self, key: Key<'_>, entry: &Entry) -> usize {
         let held = find(&self.stripe(stripe_of(key)), key).map_or(0, Row::size);
         estimated_size(key, entry).saturating_sub(held)
     }
 
-    /// Visits the rows from `cursor` on and before the stripe `end`, in short parts, as long as
-    /// `visit` returns true. Returns where to continue. Stripes for which `may_be_wanted` is false,
-    /// by the points of their keys, are skipped. `visit` is called while the stripe is locked, and
-    /// must be quick.
+    /// Visits the rows from `cursor` up to the stripe `end` (exclusive), until `visit` returns false. Returns
+    /// the cursor at which to resume. A stripe is skipped if `may_be_wanted` returns false for its range of
+    /// points. `visit` must be quick, because it runs while the stripe is locked.
     fn walk(
         &self,
         cursor: &Cursor,
@@ -229,7 +228,7 @@ impl Table {
         next
     }
 
-    /// Takes the rows of another table over, where they are newer.
+    /// Moves the rows of `other` into this table. If both tables have a key, the higher version wins.
     #[allow(clippy::mutable_key_type)]
     pub fn merge(&self, other: &Table) {
         for (own, other) in self.stripes.iter().zip(&other.stripes) {
@@ -247,7 +246,7 @@ impl Table {
         }
     }
 
-    /// Visits the rows of a stripe, in short parts.
+    /// Visits all rows of a stripe, releasing the lock at short intervals.
     fn each_row(&self, stripe: usize, mut visit: impl FnMut(&Row<'_>)) {
         let after = None;
         let visit = |row: &Row<'_>| {
@@ -257,14 +256,13 @@ impl Table {
         self.walk(&Cursor { stripe, after }, stripe + 1, |_| true, visit);
     }
 
-    /// Drops rows of one stripe that `keep` rejects. Returns how many values were dropped, or None if
-    /// `may_drop` was false before the end.
+    /// Drops the rows of one stripe that `keep` rejects. Returns the number of values dropped, or `None` if
+    /// `may_drop` returned false and ended the sweep early.
     ///
-    /// Copies that are not finished stay: if their coordinator dies, only they may be left of what
-    /// it wrote.
+    /// Pending writes are never dropped. If their primary dies, they may be all that is left of the write.
     ///
-    /// Tombstones become older by one if the sweep `counts_age`. `may_drop` is called while the
-    /// stripe is locked, before each drop: no entry can be added between its answer and the drop.
+    /// If `counts_age` is true, the age of each tombstone increases by one. `may_drop` is called before each
+    /// drop while the stripe is locked, so no entry can be added between its answer and the drop. Both
     /// `may_drop` and `keep` must be quick.
     pub fn sweep(
         &self,
@@ -295,9 +293,8 @@ impl Table {
         Some(dropped)
     }
 
-    /// How many keys with a value have a point that `wanted` selects. In a large table that is
-    /// estimated, so that the question does not walk through all keys: those of a stripe are spread
-    /// evenly over its points.
+    /// Counts the keys that have a value and whose point `wanted` selects. To avoid scanning a large table, the
+    /// count is then estimated, on the assumption that keys are spread evenly over the points of a stripe.
     pub fn count(&self, wanted: impl Fn(u32) -> bool) -> usize {
         let (keys, tombstones) = (self.keys(), self.tombstones());
         if keys <= COUNTED {
@@ -315,27 +312,27 @@ impl Table {
         rows.sum::<usize>() / PROBES * keys / (keys + tombstones)
     }
 
-    /// Keys with a value.
+    /// Returns the number of keys with a value.
     pub fn keys(&self) -> usize {
         self.keys.load(Relaxed).max(0) as usize
     }
 
-    /// Deleted keys that are remembered.
+    /// Returns the number of tombstones.
     pub fn tombstones(&self) -> usize {
         self.tombstones.load(Relaxed).max(0) as usize
     }
 
-    /// Has it values that expire?
+    /// Returns true if any value has an expiry time.
     pub(super) fn has_expiring(&self) -> bool {
         self.expiring.load(Relaxed) > 0
     }
 
-    /// The estimated bytes of the table.
+    /// Returns the estimated size of the table in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Relaxed).max(0) as usize
     }
 
-    /// Adds a row to the totals, or with the sign -1 subtracts it.
+    /// Adds a row to the totals if `sign` is 1, or subtracts it if `sign` is -1.
     fn add(&self, row: &Row<'_>, sign: i64) {
         self.bytes.fetch_add(sign * row.size() as i64, Relaxed);
         let count = if row.is_tombstone {
@@ -349,7 +346,7 @@ impl Table {
         }
     }
 
-    /// One stripe. Its lock guards its rows and is held for a bounded scan at most.
+    /// Locks one stripe. The lock guards the stripe's rows, and is held for at most a bounded scan.
     fn stripe(&self, number: usize) -> MutexGuard<'_, Stripe> {
         self.stripes[number].lock()
     }
@@ -360,7 +357,7 @@ fn find<'a>(rows: &'a BTreeSet<Row<'a>>, key: Key<'a>) -> Option<&'a Row<'a>> {
     rows.get(&Row::wanted(key))
 }
 
-/// The rows after that key, or all.
+/// Returns the rows after `key`, or all rows if `key` is `None`.
 #[allow(clippy::mutable_key_type)]
 fn rows_after<'a>(
     rows: &'a BTreeSet<Row<'a>>,
@@ -371,17 +368,17 @@ fn rows_after<'a>(
     rows.range((start, Bound::Unbounded))
 }
 
-/// The stripe of a key, from 0 to [`STRIPES`] - 1.
+/// Returns the stripe of a key, from 0 to [`STRIPES`] - 1.
 pub fn stripe_of(key: Key<'_>) -> usize {
     stripe_at(key.point)
 }
 
-/// The stripe of the keys at a point.
+/// Returns the stripe that contains `point`.
 pub fn stripe_at(point: u32) -> usize {
     (point >> 24) as usize
 }
 
-/// The points of the keys of a stripe.
+/// Returns the range of points that a stripe covers.
 fn points_of(stripe: usize) -> RangeInclusive<u32> {
     let first = (stripe as u32) << 24;
     first..=first | 0x00ff_ffff

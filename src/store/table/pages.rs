@@ -1,4 +1,4 @@
-//! Pages: the one way through a table for calls that must not take long. Moves, listings and expiry use it.
+//! Scans a table in pages, so that no single call takes long. Rebalancing, listing and expiry all use pages.
 
 use std::ops::RangeInclusive;
 
@@ -7,35 +7,35 @@ use super::{Cursor, Table};
 use crate::store::placement::Key;
 use crate::store::versions::Entry;
 
-/// The most bytes of one page for another node or a client.
+/// The maximum size of one page for another node or a client, in bytes.
 pub(crate) const PAGE: usize = 1024 * 1024;
 
-/// The same while clients keep the source busy: copying it takes about a millisecond.
+/// The page size while the sending node is busy with clients. Copying such a page takes about a millisecond.
 pub(crate) const SMALL_PAGE: usize = 128 * 1024;
 
-/// The most keys scanned for such a page, so that it does not take long.
+/// The maximum number of keys scanned for one page, which bounds the time that a page takes.
 const SCAN_LIMIT: usize = 50_000;
 
-/// The parts of a stripe, by points, that two nodes compare.
+/// The number of buckets per stripe. A bucket is a range of points whose contents two nodes compare by digest.
 pub const BUCKETS: usize = 256;
 
-/// Some entries of a table, and where to continue.
+/// A batch of entries from a table, and the position at which the next batch starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
     /// Keys with their entries.
     pub entries: Vec<(Vec<u8>, Entry)>,
-    /// The keys and versions of those that are not finished.
+    /// The keys and versions of the entries that are still pending.
     pub unfinished: Vec<(Vec<u8>, i64)>,
-    /// Buckets of the stripe without entries here, because the puller has the same.
+    /// The buckets that were omitted because the pulling node already has the same contents.
     pub same: Vec<usize>,
-    /// Where the next page starts. None after the last one.
+    /// Where the next page starts, or `None` if this is the last page.
     pub next: Option<Cursor>,
 }
 
 impl Table {
-    /// The entries that `wanted` selects, from `cursor` on and before the stripe `end`: at least one
-    /// row is scanned, then as many as `max_bytes` of entries and 50,000 rows allow. Stripes for
-    /// which `may_be_wanted` is false, by the points of their keys, are skipped.
+    /// Returns a page of the entries that `wanted` selects, from `cursor` up to the stripe `end` (exclusive).
+    /// It scans at least one row, and stops after `max_bytes` of entries or 50,000 rows. A stripe is skipped if
+    /// `may_be_wanted` returns false for its range of points.
     pub fn page(
         &self,
         cursor: &Cursor,
@@ -48,8 +48,8 @@ impl Table {
         self.page_by(cursor, max_bytes, end, may_be_wanted, select)
     }
 
-    /// A [`page`](Table::page) of the rows for which `select` returns the bytes that they add to it.
-    /// `select` is called while a stripe is locked, and must be quick.
+    /// Like [`page`](Table::page), but `select` chooses the rows and returns how many bytes each one adds to
+    /// the page. `select` must be quick, because it runs while a stripe is locked.
     pub(crate) fn page_by(
         &self,
         cursor: &Cursor,
@@ -74,8 +74,8 @@ impl Table {
         page
     }
 
-    /// For each bucket of a stripe, a digest of the rows in it that `wanted` selects. Those of two
-    /// nodes are equal if they have the same finished versions of the same points.
+    /// Returns, for each bucket of a stripe, a digest of the rows that `wanted` selects. Two nodes compute the
+    /// same digest if they have the same committed versions at the same points.
     pub fn digests(&self, stripe: usize, wanted: impl Fn(Key<'_>) -> bool) -> Vec<u64> {
         let mut digests = vec![0_u64; BUCKETS];
         self.each_row(stripe, |row| {
@@ -89,7 +89,7 @@ impl Table {
         digests
     }
 
-    /// The keys and entries of one stripe that `wanted` selects.
+    /// Returns the keys and entries in one stripe that `wanted` selects.
     pub fn rows_of(
         &self,
         stripe: usize,
@@ -105,12 +105,12 @@ impl Table {
     }
 }
 
-/// The bucket of its stripe of the keys at a point.
+/// Returns the bucket that contains `point`, counted within its stripe.
 pub fn bucket_of(point: u32) -> usize {
     (point >> 16) as usize % BUCKETS
 }
 
-/// Spreads a number over all bits, always in the same way: the finalizer of SplitMix64.
+/// Deterministically mixes the bits of a number, using the finalizer of SplitMix64.
 fn mix(number: u64) -> u64 {
     let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

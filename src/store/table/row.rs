@@ -1,4 +1,4 @@
-//! `Row`: a key with its entry, as a table keeps it.
+//! `Row`: the form in which a table stores a key and its entry.
 
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -6,46 +6,46 @@ use std::cmp::Ordering;
 use crate::store::placement::Key;
 use crate::store::versions::{Entry, Value, written_at};
 
-/// Estimated bytes of a key beyond itself and its value.
+/// The estimated memory for a row in addition to its key and value, in bytes.
 pub(super) const OVERHEAD: usize = 100;
 
-/// A tombstone, as a sweep sees it.
+/// The details of a tombstone that a sweep uses to decide whether to drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tombstone {
-    /// When the key was deleted, in milliseconds since 1970 by the clock of the primary.
+    /// When the key was deleted, in milliseconds since 1970 on the primary's clock.
     pub deleted_at: i64,
-    /// How many sweeps that count the age have passed it.
+    /// The number of age-counting sweeps that the tombstone has survived.
     pub age: u8,
 }
 
-/// The estimated bytes of an entry in a table.
+/// Returns the estimated size of an entry in a table, in bytes.
 pub(super) fn estimated_size(key: Key<'_>, entry: &Entry) -> usize {
     key.bytes.len() + entry.value_len() + OVERHEAD
 }
 
-/// A key with its entry in one allocation, or a key alone to search by. Rows are ordered like
-/// their keys: most comparisons are decided by the points, without reading the bytes.
+/// A key and its entry in one allocation, or just a key to search for. Rows are ordered by their keys. Most
+/// comparisons are decided by the points alone, without reading the key bytes.
 #[derive(Debug)]
 pub(crate) struct Row<'a> {
     pub(super) point: u32,
     pub version: i64,
     pub is_tombstone: bool,
     pub(super) is_unfinished: Cell<bool>,
-    /// Sweeps that count the age and have passed the row.
+    /// The number of age-counting sweeps that the row has survived.
     pub(super) age: Cell<u8>,
     bytes: Bytes<'a>,
 }
 
 #[derive(Debug)]
 enum Bytes<'a> {
-    /// A key with its value, which is empty in a tombstone.
+    /// A key with its value. The value is empty for a tombstone.
     Stored(Value),
-    /// A key to search by.
+    /// A key to search for.
     Wanted(&'a [u8]),
 }
 
 impl<'a> Row<'a> {
-    /// The entry of a key of at most 4 GiB.
+    /// Creates the row for an entry. The key must be shorter than 4 GiB.
     pub(super) fn new(key: Key<'_>, entry: Entry) -> Row<'a> {
         let Entry { version, value } = entry;
         let is_tombstone = value.is_none();
@@ -60,7 +60,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// Searches for the row of that key.
+    /// Creates a probe row, which is used only to search for `key`.
     pub(super) fn wanted(key: Key<'a>) -> Row<'a> {
         Row {
             point: key.point,
@@ -88,7 +88,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// The value. None in a tombstone.
+    /// Returns the value, or `None` for a tombstone.
     pub fn value(&self) -> Option<&Value> {
         match &self.bytes {
             Bytes::Stored(value) if !self.is_tombstone => Some(value),
@@ -96,7 +96,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// When the value expires, if it does.
+    /// Returns the expiry time of the value, if it has one.
     pub fn expires_at(&self) -> Option<i64> {
         self.value()?.expires_at()
     }
@@ -108,12 +108,12 @@ impl<'a> Row<'a> {
         })
     }
 
-    /// Its write is finished: it may be read.
+    /// Returns true if the write is committed, so that the row may be read.
     pub fn is_finished(&self) -> bool {
         !self.is_unfinished.get()
     }
 
-    /// The estimated bytes in a table.
+    /// Returns the estimated size of the row in bytes.
     pub(super) fn size(&self) -> usize {
         let length = match &self.bytes {
             Bytes::Stored(value) => value.size(),

@@ -1,4 +1,4 @@
-//! Cases of the table.
+//! Unit tests for the table.
 
 use super::row::OVERHEAD;
 use super::*;
@@ -13,7 +13,7 @@ fn entry(version: i64, value: &str) -> Entry {
     }
 }
 
-/// All keys of a table, by pages of that size.
+/// Collects all keys of a table by reading pages of the given size.
 fn keys_by_pages(table: &Table, max_bytes: usize) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
     let mut cursor = Some(Cursor::default());
@@ -85,7 +85,7 @@ fn pages_cover_the_table_however_small_they_are() {
 #[test]
 fn keys_of_one_point_are_distinguished_and_swept_in_parts() {
     let table = Table::default();
-    // Keys of 32 hexadecimal digits have the point that they spell.
+    // A key of 32 hexadecimal digits is treated as its own hash, so its digits determine its point.
     let count = 3 * LOCKED_SCAN + 7;
     let names: Vec<String> = (0..count).map(|i| format!("{i:032x}")).collect();
     let keys: Vec<Key<'_>> = names.iter().map(|name| Key::new(name.as_bytes())).collect();

@@ -1,7 +1,7 @@
-//! Conversions between the generated structs of the interface and the store's own types.
+//! Converts between the generated Thrift structs and the store's own types.
 //!
-//! A message without its sender, with a cursor to nowhere or with an impossible version is
-//! refused with a sentence. Any other missing field counts as zero or empty.
+//! A message is refused with an explanation if its sender is missing, or if it has an invalid cursor or
+//! version. Other missing fields default to zero or empty.
 
 mod rebalance;
 mod writes;
@@ -17,12 +17,12 @@ use crate::store::versions::{Entry, Value, is_valid};
 
 pub use self::writes::{from_copy, from_request, to_copy, to_requests};
 
-/// The most members in all placements of one message: 128 placements of 128 members. A member
-/// has 120 points in each placement, which take a kilobyte.
+/// The maximum total number of members in the placements of one message: 128 placements of 128 members. The
+/// limit bounds memory, because each member of a placement has 120 ring points, which take a kilobyte.
 pub const MAX_LISTED_NODES: usize = 16_384;
 
-/// The refusal of a node that may not answer as an owner.
-pub(super) const NOT_AN_OWNER: &str = "this node does not answer for that placement";
+/// The reason for refusing a read that this node may not serve as a replica.
+pub(super) const NOT_AN_OWNER: &str = "this node does not serve reads for the requested placement";
 
 /// Why a message could not be decoded.
 pub type DecodeError = String;
@@ -61,14 +61,14 @@ impl TryFrom<wire::NodeId> for NodeId {
     }
 }
 
-/// Decodes a list of processes. Leaves out what is malformed, or beyond the maximum.
+/// Decodes a list of node ids. Malformed ids, and ids beyond the maximum count, are skipped.
 pub(crate) fn node_ids(nodes: Option<Vec<wire::NodeId>>) -> Vec<NodeId> {
     let nodes = nodes.unwrap_or_default().into_iter();
     let nodes = nodes.take(MAX_LISTED_NODES);
     nodes.filter_map(|node| node.try_into().ok()).collect()
 }
 
-/// The members of a placement.
+/// Encodes the members of a placement.
 pub(super) fn members(placement: &Placement) -> Vec<wire::NodeId> {
     placement.members().map(Into::into).collect()
 }
@@ -86,39 +86,39 @@ impl TryFrom<wire::Cursor> for Cursor {
         let wire::Cursor { stripe, after } = cursor;
         let stripe = usize::try_from(stripe.unwrap_or(0)).unwrap_or(STRIPES);
         if stripe >= STRIPES {
-            return Err("a cursor to a stripe that does not exist".into());
+            return Err("the cursor points to a stripe that does not exist".into());
         }
         let is_elsewhere = |key: &Vec<u8>| stripe_of(Key::new(key)) != stripe;
         if after.as_ref().is_some_and(is_elsewhere) {
-            return Err("a cursor after a key of another stripe".into());
+            return Err("the cursor's key belongs to another stripe".into());
         }
         Ok(Cursor { stripe, after })
     }
 }
 
-/// A key with its entry, for another node.
+/// Encodes a key and its entry for another node.
 pub fn to_key_value(key: Vec<u8>, entry: &Entry) -> wire::KeyValue {
     let value = entry.value.as_ref().map(|value| value.to_vec());
     wire::KeyValue::new(key, value, entry.version, entry.expires_at())
 }
 
-/// The key and the entry that another node has sent.
+/// Decodes a key and its entry, as sent by another node.
 ///
 /// # Errors
-/// The key is missing or longer than any may be, or the version is impossible.
+/// Fails if the key is missing or too long, or if the version is invalid.
 pub fn from_key_value(pair: wire::KeyValue) -> Result<(Vec<u8>, Entry), DecodeError> {
     let version = pair.version.unwrap_or(0);
     if !is_valid(version) {
         return Err(format!("{version} is not a valid version"));
     }
-    let key = pair.key.ok_or("a pair without a key")?;
+    let key = pair.key.ok_or("received a key-value pair without a key")?;
     StoreLimits::default().check(key.len(), 0, 0, 0)?;
     let value = pair.value.map(|value| Value::of(&key, &value));
     let value = value.map(|value| value.until(pair.expires_at));
     Ok((key, Entry { version, value }))
 }
 
-/// The result of a read.
+/// Encodes the result of a read.
 pub fn to_read_result(held: Option<Entry>) -> wire::ReadResult {
     let version = held.as_ref().map_or(0, |entry| entry.version);
     let expires_at = held.as_ref().and_then(Entry::expires_at);
@@ -126,7 +126,7 @@ pub fn to_read_result(held: Option<Entry>) -> wire::ReadResult {
     wire::ReadResult::new(value.map(|value| value.to_vec()), version, expires_at)
 }
 
-/// What another node holds for a key.
+/// Decodes the entry that another node returned for a read.
 pub fn from_read_result(result: wire::ReadResult) -> Option<Entry> {
     let version = result.version.filter(|version| *version != 0)?;
     let value = result.value.map(Value::from);
@@ -149,10 +149,10 @@ impl From<Page> for wire::Page {
     }
 }
 
-/// The page that another node has sent.
+/// Decodes a page that another node sent.
 ///
 /// # Errors
-/// One of its pairs or its cursor is malformed.
+/// Fails if the cursor or one of the key-value pairs is malformed.
 pub fn from_page(page: wire::Page) -> Result<Page, DecodeError> {
     let pairs = page.pairs.unwrap_or_default().into_iter();
     let entries = pairs.map(from_key_value);

@@ -1,5 +1,7 @@
-//! The messages of a rebalance on the wire. Three fields keep the names that they were released with:
-//! `settlement` is the switch number, `lives` are processes, and `gave_up` says that the receiver is gone.
+//! Encodes and decodes the messages of a rebalance.
+//!
+//! Three Thrift fields keep their released names, which differ from the names in the code: `settlement` is
+//! the switch number, `lives` lists processes, and `gave_up` means that the sender considers the receiver gone.
 
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use crate::diststore as wire;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
 
-/// The most members in what a node has saved: stores are for dozens of nodes.
+/// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
 const MAX_SAVED_NODES: usize = 1_000;
 
 fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<NodeId>, DecodeError> {
@@ -20,18 +22,19 @@ fn placement(members: Vec<wire::NodeId>) -> Result<Arc<Placement>, DecodeError> 
 }
 
 fn sender(wire: Option<wire::NodeId>) -> Result<NodeId, DecodeError> {
-    wire.ok_or("a message without its sender")?.try_into()
+    wire.ok_or("received a message without its sender")?
+        .try_into()
 }
 
 impl From<Phase> for wire::Phase {
     fn from(phase: Phase) -> wire::Phase {
-        // They have the same numbers.
+        // Both enums use the same numbers.
         wire::Phase(phase as i32)
     }
 }
 
 impl From<wire::Phase> for Phase {
-    /// An unknown phase counts as the first one, because of which no step is taken.
+    /// Treats an unknown phase as the first phase, which never causes a rebalance to advance.
     fn from(phase: wire::Phase) -> Phase {
         match phase {
             wire::Phase::DRAINED => Phase::Drained,
@@ -117,7 +120,9 @@ impl TryFrom<wire::Saved> for Saved {
         let processes = saved.lives.unwrap_or_default();
         let members = saved.placement.unwrap_or_default();
         if processes.len() + members.len() > MAX_SAVED_NODES {
-            return Err(format!("more than {MAX_SAVED_NODES} saved members"));
+            return Err(format!(
+                "the message lists more than {MAX_SAVED_NODES} saved members"
+            ));
         }
         Ok(Saved {
             processes: nodes(processes)?,
@@ -158,7 +163,7 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
         let listed = placements.iter().map(Vec::len).sum::<usize>() + restored;
         if listed > MAX_LISTED_NODES {
             return Err(format!(
-                "placements of {listed} members; at most {MAX_LISTED_NODES} are accepted"
+                "the placements list {listed} members; at most {MAX_LISTED_NODES} are accepted"
             ));
         }
         let placements = placements.into_iter().map(placement);
@@ -167,7 +172,9 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
         let replicas = history.replicas.unwrap_or(0).max(0) as usize;
         let is_read = |placement: &Arc<Placement>| placement.id() == read_placement_id;
         if replicas == 0 || !placements.iter().any(is_read) {
-            return Err("a history without its read placement or number of copies".into());
+            return Err(
+                "received a history without its read placement or number of replicas".into(),
+            );
         }
         let (settlement, at) = (history.restored_settlement, history.restored_at);
         let restored = |members| {
@@ -212,7 +219,10 @@ impl TryFrom<wire::Pull> for Pull {
             placement_id: pull.placement_id.unwrap_or(0) as u64,
             read_placement_id: pull.read_placement_id.map(|id| id as u64),
             down: nodes(pull.down.unwrap_or_default())?,
-            cursor: pull.cursor.ok_or("a pull without a cursor")?.try_into()?,
+            cursor: pull
+                .cursor
+                .ok_or("received a pull request without a cursor")?
+                .try_into()?,
             digests: digests.into_iter().map(|digest| digest as u64).collect(),
         })
     }

@@ -1,4 +1,4 @@
-//! Writes, their copies and their results on the wire.
+//! Encodes and decodes write requests, replicated writes and write results.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::store::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_milli
 use crate::store::versions::Value;
 use crate::sys::Instant;
 
-/// By how much a sender's idea of this node's clock may be ahead of it.
+/// How far a sender's estimate of this node's clock may be ahead of the actual clock.
 const MAX_DRIFT: Duration = Duration::from_secs(1);
 
 impl From<WriteId> for wire::WriteId {
@@ -30,37 +30,37 @@ impl From<wire::WriteId> for WriteId {
     }
 }
 
-/// What a client or another node wants to write. `deadline` is that of a write without one, and
-/// the latest one; `clock` is the zero of the times in the message. `ids` names the writes
-/// that have no id.
+/// Decodes the writes sent by a client or another node. `deadline` is both the default and the latest allowed
+/// deadline. Times in the message are relative to `clock`. A write that has no id gets one from `ids`.
 ///
 /// # Errors
-/// A key is missing.
+/// Fails if a write has no key.
 pub fn to_requests(
     writes: Vec<wire::Write>,
     deadline: Instant,
     clock: Instant,
     ids: &WriteIds,
 ) -> Result<Vec<WriteRequest>, DecodeError> {
-    // Nobody makes another attempt of a write that began before.
+    // No caller retries a write that is older than this.
     let lifetime = Duration::from_millis(ATTEMPT_LIFETIME_MS);
     let now = Instant::now();
     let earliest = now.checked_sub(lifetime).unwrap_or(clock);
     let request = |write: wire::Write| {
-        let key = write.key.ok_or("a write without a key")?;
+        let key = write.key.ok_or("received a write without a key")?;
         let is_named = write.id.is_some();
         let by_clock = |millis: Option<i64>| {
             let millis = u64::try_from(millis?).unwrap_or(0);
             clock.checked_add(Duration::from_millis(millis))
         };
-        // It may have begun before this process.
+        // A negative start time means that the write began before this process started.
         let before = write.started.filter(|started| *started < 0);
         let before = before.map(|started| Duration::from_millis(started.unsigned_abs()));
         let began = match before {
             Some(before) => clock.checked_sub(before),
             None => by_clock(write.started),
         };
-        // Older clients go on with the clock of the process that was here before.
+        // Ignore a start time in the future. Older clients keep using the clock of the previous process at
+        // this address.
         let began = began.filter(|began| *began <= now + MAX_DRIFT);
         let until = by_clock(write.deadline);
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
@@ -70,7 +70,7 @@ pub fn to_requests(
             value,
             key,
             id: write.id.map_or_else(|| ids.next(), WriteId::from),
-            // Without a deadline it may have waited while its caller turned to another node.
+            // A write with an id but no deadline may have been delayed while its caller tried another node.
             is_retry: write.is_retry.unwrap_or(false) || (is_named && until.is_none()),
             started: match is_named {
                 true => began.unwrap_or(earliest),
@@ -84,7 +84,7 @@ pub fn to_requests(
     writes.into_iter().map(request).collect()
 }
 
-/// A write for its primary, with its start and its deadline by the primary's clock.
+/// Encodes a write for its primary. The start time and the deadline are given on the primary's clock.
 pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> wire::Write {
     wire::Write {
         key: Some(request.key.clone()),
@@ -136,7 +136,7 @@ impl From<wire::WriteResult> for WriteReply {
     }
 }
 
-/// A copy of a write, for an owner of its key.
+/// Encodes a pending write for one of the key's replicas.
 pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
     wire::Copy {
         key: Some(key),
@@ -153,10 +153,10 @@ pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
     }
 }
 
-/// A copy that another node has sent, with its key.
+/// Decodes a replicated write and its key.
 ///
 /// # Errors
-/// The key is missing or longer than any may be, or the version is impossible.
+/// Fails if the key is missing or too long, or if the version is invalid.
 pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
     let pair = wire::KeyValue::new(copy.key, copy.value, copy.version, copy.expires_at);
     let (key, entry) = from_key_value(pair)?;

@@ -1,4 +1,4 @@
-//! `Kernel`: the system calls that a simulator answers. The one of the tests is in `tests/simulation`.
+//! `Kernel`: the system calls that a simulator implements. The tests' simulator is in `tests/simulation`.
 
 use std::fs::File;
 use std::io;
@@ -6,78 +6,79 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Names a thread.
+/// Identifies a simulated thread.
 pub type ThreadId = usize;
-/// Names a listener, or one end of a connection.
+/// Identifies a listener, or one end of a connection.
 pub type SocketId = usize;
 
-/// The kernel of this process, if it is simulated. Set before the library is used.
+/// The simulated kernel, if this process has one. It must be set before the library is used.
 pub static KERNEL: OnceLock<&'static dyn Kernel> = OnceLock::new();
 
-/// Runs one thread at a time. Another one runs only while a method blocks.
+/// A simulated operating system. It runs one thread at a time, and switches threads only when a method blocks.
 pub trait Kernel: Sync {
-    /// The time since the caller's host started.
+    /// Returns the time since the caller's host booted.
     fn uptime(&self) -> Duration;
-    /// The wall clock of the caller's host.
+    /// Returns the wall-clock time of the caller's host.
     fn unix_time(&self) -> Duration;
-    /// Bits that follow from the seed.
+    /// Returns random bits that are determined by the seed.
     fn random_bits(&self) -> u128;
 
-    /// The id of the caller's process.
+    /// Returns the id of the caller's process.
     fn process_id(&self) -> u32;
-    /// From now on a request to end the caller's process calls this, on a thread of that process.
+    /// Installs a handler for termination signals. It runs on a thread of the caller's process.
     fn set_signal_handler(&self, handler: Box<dyn FnMut() + Send>);
-    /// Ends the caller's process with all its threads.
+    /// Terminates the caller's process and all its threads.
     fn exit_process(&self, status: i32) -> !;
 
     /// Adds a thread to the caller's process.
     fn add_thread(&self) -> ThreadId;
-    /// The first call of that thread. Blocks until it may run.
+    /// Blocks until `thread` may run. A new thread must call this first.
     fn enter(&self, thread: ThreadId);
-    /// The last call of a thread.
+    /// Marks the calling thread as exited. A thread must call this last.
     fn exit(&self);
     /// Blocks until a thread has exited.
     fn join(&self, thread: ThreadId);
-    /// Blocks for that time.
+    /// Blocks for the given time.
     fn sleep(&self, time: Duration);
-    /// May block, as a thread may at any moment. The caller is about to lock a value of that type,
-    /// or has loaded one without a lock.
+    /// Gives the scheduler a chance to preempt the caller. `guarded` is the type name of a value that the
+    /// caller is about to lock, or has just loaded without a lock.
     fn preempt(&self, guarded: &str);
-    /// Blocks while another thread of the process holds a lock, for `timeout` at most.
+    /// Blocks while another thread of the process holds a lock, but for no longer than `timeout`.
     fn wait_for_lock(&self, is_locked: &dyn Fn() -> bool, timeout: Duration);
-    /// Blocks until the address is woken, as a futex does. False after `timeout`.
+    /// Blocks until `wake` is called for `address`, like a futex. Returns false on a timeout.
     fn wait(&self, address: usize, timeout: Duration) -> bool;
     /// Wakes up to `count` threads that wait at the address.
     fn wake(&self, address: usize, count: usize);
 
-    /// Blocks until a file, or the names in a directory, would outlast a power cut.
+    /// Blocks until a file, or the entries of a directory, would survive a power cut.
     fn sync(&self, file: &File) -> io::Result<()>;
-    /// The room on the disk of the caller's host.
+    /// Returns the free disk space on the caller's host.
     fn free_bytes(&self) -> u64;
 
-    /// The address of a host.
+    /// Returns the address of a host.
     fn resolve(&self, host: &str) -> io::Result<IpAddr>;
-    /// Listens at an address.
+    /// Listens on `address`.
     fn listen(&self, address: SocketAddr) -> io::Result<SocketId>;
-    /// Blocks until there is a connection.
+    /// Blocks until a connection arrives, and returns it.
     fn accept(&self, listener: SocketId) -> SocketId;
-    /// Blocks until it is connected.
+    /// Connects to `address`, blocking for no longer than `timeout`.
     fn connect(&self, address: SocketAddr, timeout: Duration) -> io::Result<SocketId>;
-    /// The address of a socket, and that of its peer.
+    /// Returns the local address and the peer address of a socket.
     fn addresses(&self, socket: SocketId) -> (SocketAddr, SocketAddr);
     /// Limits how long a read blocks.
     fn set_read_timeout(&self, socket: SocketId, timeout: Duration);
-    /// Blocks until there are bytes. They stay in the socket if it `is_peek`.
+    /// Blocks until bytes are available, and reads them. If `is_peek` is true, they also stay in the socket.
     fn read(&self, socket: SocketId, buffer: &mut [u8], is_peek: bool) -> io::Result<usize>;
     /// Limits how long a write blocks.
     fn set_write_timeout(&self, socket: SocketId, timeout: Duration);
-    /// Sends some of the bytes. While the socket's buffer is full, it blocks if it `may_block`, or sends none.
+    /// Sends some of the bytes. If the socket's buffer is full, it blocks when `may_block` is true, and
+    /// otherwise sends nothing.
     fn write(&self, socket: SocketId, bytes: &[u8], may_block: bool) -> io::Result<usize>;
-    /// Blocks until a socket can be read. Returns for each whether it can.
+    /// Blocks until one of the sockets is readable. Returns whether each socket is readable.
     fn wait_readable(&self, sockets: &[SocketId], timeout: Duration) -> Vec<bool>;
-    /// Ends one direction, or both.
+    /// Shuts down one or both directions of a connection.
     fn shutdown(&self, socket: SocketId, how: Shutdown);
-    /// Closing the socket will reset its connection.
+    /// Arranges for the connection to be reset when the socket is closed.
     fn reset_on_close(&self, socket: SocketId);
     /// Closes a socket.
     fn close(&self, socket: SocketId);

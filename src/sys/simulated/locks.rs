@@ -1,4 +1,5 @@
-//! `Mutex`, `Condvar` and `ArcSwap`. Guards are parking_lot's: a simulated thread takes a lock when it is free.
+//! Simulated versions of `Mutex`, `Condvar` and `ArcSwap`. They use parking_lot's guards, because a simulated
+//! thread waits in the simulator until the lock is free, and then takes the real lock.
 
 use std::ops::Deref;
 use std::ptr;
@@ -45,7 +46,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Does nothing outside a simulation.
+/// Waits in the simulator until `mutex` is free. Does nothing outside a simulation.
 fn wait_until_free<T>(mutex: &parking_lot::Mutex<T>, timeout: Duration) {
     if let Some(kernel) = KERNEL.get() {
         kernel.preempt(std::any::type_name::<T>());
@@ -55,7 +56,7 @@ fn wait_until_free<T>(mutex: &parking_lot::Mutex<T>, timeout: Duration) {
     }
 }
 
-/// Its reader may be preempted after a load, and then goes on with an old value.
+/// An `ArcSwap` whose readers may be preempted right after a load, so that they continue with a stale value.
 pub struct ArcSwap<T>(arc_swap::ArcSwap<T>);
 
 impl<T> ArcSwap<T> {

@@ -1,5 +1,5 @@
-//! Threads, locks and sockets that call a simulated [`Kernel`](kernel::Kernel) if this process has
-//! one, and the system otherwise. They have those methods of the real types that the library uses.
+//! Threads, locks and sockets that call a simulated [`Kernel`](kernel::Kernel) if this process has one, and the
+//! operating system otherwise. They implement only the methods of the real types that the library uses.
 
 pub mod kernel;
 pub(crate) mod locks;

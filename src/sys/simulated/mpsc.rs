@@ -1,4 +1,4 @@
-//! A channel.
+//! A simulated version of the channel in `std::sync::mpsc`.
 
 use std::sync::Arc;
 pub use std::sync::mpsc::RecvTimeoutError;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::kernel::KERNEL;
 
-/// The receiver waits at the address of what both ends share.
+/// The sending end. The receiver waits on the address of the `Arc` that both ends share.
 pub struct Sender<T>(mpsc::Sender<T>, Arc<()>);
 pub struct Receiver<T>(mpsc::Receiver<T>, Arc<()>);
 
@@ -22,7 +22,7 @@ impl<T> Sender<T> {
         self.0.send(item)
     }
 
-    /// It runs when this thread blocks next.
+    /// Wakes the receiver, which runs when the calling thread next blocks.
     fn wake_receiver(&self) {
         if let Some(kernel) = KERNEL.get() {
             kernel.wake(Arc::as_ptr(&self.1).addr(), 1);

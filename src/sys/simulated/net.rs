@@ -1,4 +1,4 @@
-//! `TcpStream` and `TcpListener`, and the functions of `sys::net` for them.
+//! Simulated versions of `TcpStream`, `TcpListener` and the functions in `sys::net`.
 
 #![allow(missing_docs)] // As in `std::net` and `sys::net`.
 

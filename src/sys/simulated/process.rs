@@ -1,4 +1,4 @@
-//! The calling process: its id and its end.
+//! Simulated versions of the functions that identify and exit the current process.
 
 #![allow(missing_docs)] // As in `std::process`.
 

@@ -1,4 +1,4 @@
-//! Threads. Simulated ones are threads of the system too, which run when the kernel lets them.
+//! Simulated threads. Each is a real thread that runs only when the simulated kernel schedules it.
 
 #![allow(missing_docs)] // As in `std::thread`.
 
@@ -18,7 +18,7 @@ pub fn sleep(time: Duration) {
 
 pub struct Builder(thread::Builder);
 pub struct JoinHandle<T>(thread::JoinHandle<T>, Option<Simulated>);
-/// Must be joined before its scope ends.
+/// The handle of a scoped thread. It must be joined before its scope ends.
 pub struct ScopedJoinHandle<'a, T>(thread::ScopedJoinHandle<'a, T>, Option<Simulated>);
 
 type Simulated = (&'static dyn Kernel, ThreadId);
@@ -57,7 +57,7 @@ impl Builder {
     }
 }
 
-/// A panic ends a simulation, so a thread that unwinds need not exit.
+/// Runs a thread's body. A panic ends the whole simulation, so a panicking thread need not report its exit.
 fn run<T>(simulated: Option<Simulated>, body: impl FnOnce() -> T) -> T {
     simulated.inspect(|(kernel, thread)| kernel.enter(*thread));
     let result = body();

@@ -6,7 +6,7 @@ use super::*;
 use crate::store::durable::engine::{Fjall, MEMTABLE, OnStored};
 use crate::store::versions::Entry;
 
-/// Keeps rows in memory. A sync waits for the gate, and may fail.
+/// An in-memory engine whose syncs wait for a gate and can be made to fail.
 #[derive(Default)]
 struct Slow {
     rows: Mutex<BTreeMap<Vec<u8>, i64>>,
@@ -130,7 +130,7 @@ fn a_disk_that_does_not_answer_ends_all_waits_and_the_end_does_not_wait_for_it()
     assert!(disk.failure().is_some());
     disk.close();
     let failure = disk.failure().unwrap();
-    assert!(failure.ends_with("has not answered for 50ms"), "{failure}");
+    assert!(failure.ends_with("has not responded for 50ms"), "{failure}");
     drop(gate);
 }
 
@@ -143,7 +143,7 @@ fn a_batch_waits_for_room_but_not_for_ever() {
     let hasty = patient_disk(&engine, SyncMode::Always, 0, Duration::from_millis(50));
     until(|| hasty.full().is_some());
     assert!(!hasty.wait(hasty.append([change("other", 1)])));
-    assert!(hasty.failure().unwrap().contains("no room at all"));
+    assert!(hasty.failure().unwrap().contains("completely full"));
     assert!(engine.rows.lock().is_empty());
     engine.is_full.store(false, Relaxed);
     assert!(patient.wait(receipt) && patient.full().is_none());
