@@ -1,8 +1,12 @@
 #!/bin/sh
-# Installs all programs with their completions and man pages.
-# Usage: install.sh [ARCHIVE] [PREFIX]   PREFIX is /usr/local by default.
-# The programs are those of ARCHIVE, a .tar.gz by `examples/packaging/archive`, or of the unpacked
-# archive that this script is in, or of the folder that PROGRAMS names. Otherwise they are built here.
+# Installs all commands with their shell completions and man pages.
+# Usage: install.sh [ARCHIVE] [PREFIX]   The default PREFIX is /usr/local.
+#
+# The commands are taken from the first of these sources that applies:
+#   1. ARCHIVE, a .tar.gz file made by `examples/packaging/archive`.
+#   2. The directory named by the environment variable PROGRAMS.
+#   3. The unpacked archive that contains this script.
+#   4. A release build of this repository, which the script makes.
 set -eu
 case ${1:-} in
     *.tar.gz)
@@ -36,4 +40,4 @@ for program in location locatekeys storeserver storeput storeget storedel storep
     "$file" --completions fish >"$fish/$program.fish"
     "$file" --completions zsh >"$zsh/_$program"
 done
-echo "installed the programs in $prefix/bin, their man pages and completions in $share"
+echo "installed the commands in $prefix/bin, and their man pages and completions in $share"

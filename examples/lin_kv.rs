@@ -1,8 +1,8 @@
-//! A node for the workload `lin-kv` of Maelstrom, or of another workbench with its protocol: JSON
-//! messages on stdin and stdout, one a line. `examples/lab/maelstrom.md` shows how to use it.
+//! An adapter for the `lin-kv` workload of Maelstrom, or of any other test tool that uses the same protocol
+//! (one JSON message per line on stdin and stdout). `examples/lab/maelstrom.md` shows how to use it.
 //!
-//! The node is a client of a store that runs already. Each node of the workbench calls another
-//! node of the store, as long as there are enough, and goes on with the next one if that fails.
+//! The adapter is a client of a store that is already running. Each adapter process calls a different store
+//! node, as long as there are enough nodes, and switches to the next node if its own node fails.
 
 use std::io::stdin;
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::Dialer;
 
-/// Errors of the protocol. Only after this one the operation may have taken effect.
+/// The error codes of Maelstrom's protocol. Only `CRASH` means that the operation may have taken effect.
 const CRASH: u32 = 13;
 const NOT_SUPPORTED: u32 = 10;
 const UNAVAILABLE: u32 = 11;
@@ -24,7 +24,7 @@ const MALFORMED: u32 = 12;
 const MISSING: u32 = 20;
 const DIFFERS: u32 = 22;
 
-/// Answers the messages of a workbench from a store
+/// Serves Maelstrom's lin-kv workload from a running store
 #[derive(Parser)]
 #[command(disable_help_flag = true)]
 struct Options {
@@ -32,10 +32,10 @@ struct Options {
     client: ClientOptions,
 }
 
-/// An error of the protocol, with its text.
+/// An error code of the protocol, and its message.
 type Failure = (u32, String);
 
-/// The client of a store.
+/// One Maelstrom node, which is a client of the store.
 struct Node {
     dialer: Dialer,
     nodes: Vec<Location>,
@@ -43,11 +43,11 @@ struct Node {
 }
 
 impl Node {
-    /// The body of the reply to a request.
+    /// Executes a request and returns the body of the reply.
     fn answer(&mut self, request: &Value) -> Result<Value, Failure> {
         let field = |name: &str| match request.get(name) {
             Some(value) => Ok(value.to_string().into_bytes()),
-            None => Err((MALFORMED, format!("there is no `{name}`"))),
+            None => Err((MALFORMED, format!("the request has no field `{name}`"))),
         };
         match request["type"].as_str().unwrap_or_default() {
             "init" => {
@@ -69,11 +69,11 @@ impl Node {
                 self.swap(&field("key")?, &field("from")?, &field("to")?)?;
                 Ok(json!({ "type": "cas_ok" }))
             }
-            other => Err((NOT_SUPPORTED, format!("an unknown type: {other:?}"))),
+            other => Err((NOT_SUPPORTED, format!("unknown message type {other:?}"))),
         }
     }
 
-    /// Nodes with different names call different nodes of the store.
+    /// Picks a store node by this node's position in the `init` message, so that the load is spread out.
     fn choose_node(&mut self, init: &Value) {
         let names = init["node_ids"].as_array().into_iter().flatten();
         let before = names.take_while(|name| **name != init["node_id"]);
@@ -82,7 +82,7 @@ impl Node {
         self.store = StoreClient::of(self.dialer.clone(), self.nodes.clone());
     }
 
-    /// The value of a key, with its version.
+    /// Returns the value of a key and its version.
     fn read(&self, key: &[u8]) -> Result<(Vec<u8>, i64), Failure> {
         let read = self.store.read(key);
         let read = read.map_err(|e| (UNAVAILABLE, e.to_string()))?;
@@ -99,7 +99,7 @@ impl Node {
                 return Err((DIFFERS, format!("the key has the value {value}")));
             }
             let written = self.store.put_if(key, to, version);
-            // Otherwise others have written the key meanwhile.
+            // If the version differs, another client wrote the key after our read, so try again.
             if let Conditional::Written(_) = written.map_err(|e| (CRASH, e.to_string()))? {
                 return Ok(());
             }
@@ -119,7 +119,7 @@ fn main() -> ExitCode {
         };
         for line in stdin().lines() {
             let message: Value = serde_json::from_str(&line.map_err(Error::Io)?)
-                .map_err(|e| Error::Usage(format!("not a message: {e}")))?;
+                .map_err(|e| Error::Usage(format!("an input line is not valid JSON: {e}")))?;
             let request = &message["body"];
             let mut body = node.answer(request).unwrap_or_else(
                 |(code, text)| json!({ "type": "error", "code": code, "text": text }),

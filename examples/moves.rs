@@ -1,5 +1,5 @@
-//! How fast keys move when nodes join or die, and what clients notice of it: starts stores
-//! of its own on this machine, with three copies of each key, and prints figures.
+//! Measures how fast keys are rebalanced when a node joins or dies, and how that affects clients. It starts its
+//! own clusters on this machine, with three replicas of each key, and prints the results.
 //!
 //!     cargo build --release --bins
 //!     cargo run --release --example moves
@@ -19,25 +19,25 @@ mod common;
 
 use common::{Node, machine};
 
-/// Measures joins without and with load, and the repair after a kill.
+/// Measures a join without load, a join under load, and the recovery after a node is killed
 #[derive(Parser)]
 struct Options {
-    /// Keys in the store when nodes join
+    /// Number of keys in the store for the join measurements
     #[arg(long, value_name = "N", default_value_t = 200_000)]
     keys: usize,
 
-    /// Keys in the store of five nodes of which one is killed
+    /// Number of keys in the five-node store in which a node is killed
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     keys_at_kill: usize,
 
-    /// Seconds of load before a node joins, and after it has
+    /// Seconds of load to measure before and after the join
     #[arg(long, value_name = "N", default_value_t = 5)]
     seconds: u64,
 }
 
 const VALUE: [u8; 100] = [b'v'; 100];
 
-/// Threads that read and write in turn while nodes join.
+/// The number of client threads that alternate reads and writes during a join.
 const THREADS: usize = 16;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -49,7 +49,7 @@ fn main() -> Outcome<()> {
     kill(&options)
 }
 
-/// A join without load, then one under load.
+/// Measures a join without load, and then a join under load.
 fn joins(options: &Options) -> Outcome<()> {
     let (mut nodes, ring) = start(3, options.keys)?;
     let seconds = join(&mut nodes)?;
@@ -75,21 +75,21 @@ fn joins(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// One of five nodes is killed.
+/// Kills one of five nodes, and measures the time until the cluster is settled again.
 fn kill(options: &Options) -> Outcome<()> {
     let keys = options.keys_at_kill;
     let (mut nodes, _) = start(5, keys)?;
     wait_until(|| are_settled(&nodes))?;
     let (start, before) = (Instant::now(), placement_id(&nodes[0]));
     nodes.pop();
-    // Until its death is noticed, the others look settled.
+    // The other nodes look settled until they notice the failure, so also wait for a new placement.
     wait_until(|| placement_id(&nodes[0]) != before && are_settled(&nodes))?;
     let seconds = start.elapsed().as_secs_f64();
     println!("kill -9 of one of five nodes with {keys} keys: settled in {seconds:.2} s");
     Ok(())
 }
 
-/// Starts so many nodes and writes the keys.
+/// Starts a cluster of `count` nodes and writes `keys` keys to it.
 fn start(count: usize, keys: usize) -> Outcome<(Vec<Node>, RingClient)> {
     let mut nodes = vec![Node::start(None)?];
     for _ in 1..count {
@@ -109,7 +109,7 @@ fn key(number: usize) -> String {
     format!("key{number:09}")
 }
 
-/// Starts one more node; the seconds until the network is settled.
+/// Starts one more node, and returns the seconds until the cluster is settled.
 fn join(nodes: &mut Vec<Node>) -> Outcome<f64> {
     let start = Instant::now();
     nodes.push(Node::start(Some(&nodes[0].location))?);
@@ -117,14 +117,14 @@ fn join(nodes: &mut Vec<Node>) -> Outcome<f64> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// Calls of several threads.
+/// The combined statistics of the client threads.
 struct Calls {
     rate: f64,
     p99: f64,
     failed: usize,
 }
 
-/// The calls that are made while `body` runs.
+/// Runs `body` while client threads put load on the store, and returns their statistics.
 fn under_load(
     keys: usize,
     ring: &RingClient,
@@ -144,13 +144,15 @@ fn under_load(
     millis.sort_by(f64::total_cmp);
     Ok(Calls {
         rate: millis.len() as f64 / start.elapsed().as_secs_f64(),
-        p99: *millis.get(millis.len() * 99 / 100).ok_or("no answer")?,
+        p99: *millis
+            .get(millis.len() * 99 / 100)
+            .ok_or("no call succeeded")?,
         failed: calls.len() - millis.len(),
     })
 }
 
-/// Reads and writes random keys in turn. Returns the milliseconds of each call, `None` for a
-/// failed one.
+/// Alternately reads and writes random keys. Returns the latency of each call in milliseconds, or `None` for a
+/// call that failed.
 fn calls(keys: usize, ring: &RingClient, seed: usize, is_over: &AtomicBool) -> Vec<Option<f64>> {
     let (mut random, mut calls) = (seed, Vec::new());
     while !is_over.load(Relaxed) {
@@ -177,7 +179,7 @@ fn placement_id(node: &Node) -> Option<i64> {
     stats(node)?.placement_id
 }
 
-/// Do all nodes have the same placement, with no keys on their way?
+/// Returns true if all nodes have the same placement and no rebalance is in progress.
 fn are_settled(nodes: &[Node]) -> bool {
     let state = |node| stats(node).map(|s| (s.placement_id, s.phase, s.serving));
     let placement_id = placement_id(&nodes[0]);
@@ -185,7 +187,7 @@ fn are_settled(nodes: &[Node]) -> bool {
     nodes.iter().all(|node| state(node) == settled)
 }
 
-/// The keys that the last node holds.
+/// Returns the number of keys on the last node.
 fn keys_of_last(nodes: &[Node]) -> i64 {
     let stats = nodes.last().and_then(stats);
     stats.and_then(|stats| stats.keys).unwrap_or(0)
@@ -195,7 +197,7 @@ fn wait_until(is_so: impl Fn() -> bool) -> Outcome<()> {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !is_so() {
         if Instant::now() > deadline {
-            return Err("the store does not settle".into());
+            return Err("the store did not settle within two minutes".into());
         }
         thread::sleep(Duration::from_millis(10));
     }

@@ -1,21 +1,23 @@
 #!/bin/sh
-# Starts a store of some nodes on this host, each with a page, and stops it at ctrl-C.
-# Usage: examples/network.sh [NODES]   by default 3. Needs `cargo build --bins`.
-# The nodes listen at the free ports from 9900 on, or from FIRST_PORT, and show themselves at the port 80 higher:
-# the first one at http://127.0.0.1:9980/. PROGRAMS names another folder of the programs.
+# Starts a store cluster on this host, with a status page for each node. Ctrl-C stops it.
+# Usage: examples/network.sh [NODES]   The default is 3 nodes. Run `cargo build --bins` first.
+#
+# The nodes use the first free ports from 9900 (or from FIRST_PORT) upwards. Each node serves its status page
+# on its own port plus 80, so the first page is at http://127.0.0.1:9980/.
+# Set PROGRAMS to use the commands in another directory.
 set -eu
 nodes=${1:-3}
 programs=${PROGRAMS:-$(dirname "$0")/../target/debug}
 ids=
 stop() {
     trap - INT TERM EXIT
-    # Each node hands its keys over, so the last one is left with all of them.
+    # Each node hands its keys over as it leaves, so the last node ends up with all of them.
     for id in $ids; do kill "$id" 2>/dev/null || true; done
     wait
 }
 trap stop INT TERM EXIT
 
-# Starts a node and waits until it serves. Fails if one of its ports is in use.
+# Starts a node and waits until it is serving. Returns 1 if one of its ports is in use.
 start() {
     : >"$log"
     "$programs/storeserver" --port "$port" --advertise 127.0.0.1 --http "$http" "$peer" 2>>"$log" &
@@ -36,12 +38,12 @@ port=${FIRST_PORT:-9900} peer=--bootstrap first=
 while [ "$nodes" -gt 0 ]; do
     http=$((port + 80)) log=$logs/$port.log
     if start; then
-        echo "127.0.0.1:$port is shown at http://127.0.0.1:$http/ and logs to $log"
+        echo "127.0.0.1:$port has its status page at http://127.0.0.1:$http/ and logs to $log"
         first=${first:-127.0.0.1:$port}
         peer=--host=$first nodes=$((nodes - 1))
     fi
     port=$((port + 1))
 done
 "$programs/storeprimer" -h "$first"
-echo "ctrl-C stops all"
+echo "press ctrl-C to stop all nodes"
 wait

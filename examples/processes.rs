@@ -1,5 +1,5 @@
-//! How long the programs take as whole processes: a store node from its start until it has
-//! answered a `get`, and a `storeget`, in turn with `redis-cli get` if there is a Redis.
+//! Measures whole processes: the time from starting a store node until it answers a `get`, and the run time of
+//! `storeget`. If a Redis server is given, the runs of `storeget` alternate with runs of `redis-cli get`.
 //!
 //!     cargo build --release --bins --examples
 //!     redis-server --port 20001 --save '' &
@@ -18,14 +18,14 @@ mod common;
 
 use common::{Node, machine, median, program};
 
-/// Starts the programs again and again and prints how long they took.
+/// Runs storeserver and storeget repeatedly, and prints how long they take
 #[derive(Parser)]
 struct Options {
-    /// A Redis server. The key `a` is written to its database
+    /// Redis server to compare with. The key `a` is written to its database
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<Location>,
 
-    /// How often each program is started
+    /// Number of times to run each command
     #[arg(long, value_name = "N", default_value_t = 21)]
     rounds: usize,
 }
@@ -71,7 +71,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// The time from the start of a store node to its first answer.
+/// Returns the milliseconds from starting a store node until its first reply.
 fn start_millis() -> io::Result<f64> {
     let start = Instant::now();
     let node = Node::start(None)?;
@@ -80,12 +80,14 @@ fn start_millis() -> io::Result<f64> {
     Ok(start.elapsed().as_secs_f64() * 1e3)
 }
 
-/// The time of a command, which must succeed.
+/// Runs a command and returns its run time in milliseconds. Fails if the command fails.
 fn millis(command: &mut Command) -> io::Result<f64> {
     let start = Instant::now();
     let status = command.stdout(Stdio::null()).status()?;
     if !status.success() {
-        return Err(io::Error::other(format!("{command:?} ended with {status}")));
+        return Err(io::Error::other(format!(
+            "{command:?} failed with {status}"
+        )));
     }
     Ok(start.elapsed().as_secs_f64() * 1e3)
 }

@@ -1,6 +1,6 @@
-# Prometheus reads the metrics of the nodes that examples/network.sh starts.
+# Makes Prometheus scrape the nodes that examples/network.sh starts.
 # Usage: prometheus --config.file=examples/prometheus.yml
-# Import examples/grafana.json in Grafana to see them.
+# To see the metrics, import examples/grafana.json into Grafana.
 scrape_configs:
   - job_name: thrifty-p2p
     scrape_interval: 5s

@@ -1,8 +1,8 @@
-//! How long it takes to find the owner of a key, and to add a node to the ring.
+//! Measures how long it takes to find the owner of a key, and to add a node to the hash ring.
 //!
-//! Lookups are measured in turn with the md5 of the key alone, which is the least that a
-//! lookup costs here, and with two other crates with as many points per node. Medians of
-//! the rounds are printed, and their ratios to md5 alone.
+//! Each round also measures the md5 of the key alone, which is the minimum cost of a lookup on our ring, and
+//! lookups in two other crates with the same number of points per node. The output shows the median of the
+//! rounds, and its ratio to md5 alone.
 //!
 //!     cargo run --release --example rings
 
@@ -19,32 +19,32 @@ mod common;
 
 use common::{machine, median};
 
-/// Counts the bytes of a ring.
+/// Tracks allocations, to measure the memory of a ring.
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
-/// Measures this crate's ring, and lookups on others.
+/// Benchmarks this crate's hash ring, and compares its lookups with two other crates
 #[derive(Parser)]
 struct Options {
-    /// Look up keys among so many nodes
+    /// Ring sizes at which to measure lookups
     #[arg(value_name = "NODES", default_values_t = [10, 1000, 10_000])]
     sizes: Vec<usize>,
 
-    /// Add a node to so many, and print the memory of a ring of as many
+    /// Ring size at which to measure memory use and the time to add a node
     #[arg(long, value_name = "NODES", default_value_t = 1000)]
     size: usize,
 }
 
-/// Points of a node on each ring.
+/// The number of points per node on each ring.
 const POINTS: usize = 120;
 
 const ROUNDS: usize = 5;
 
-/// Keys per round, which has keys of its own: so many that the processor's caches do not
-/// help the ring that is measured next.
+/// The number of keys per round. Each round uses new keys, and there are so many that the CPU caches do not
+/// favor the ring that is measured next.
 const KEYS: usize = 1_000_000;
 
-/// Additions of a node. They are short, so there are many.
+/// How many times adding a node is measured. Each addition is fast, so many samples are needed.
 const ADDITIONS: usize = 51;
 
 /// A node on the ring of the crate `conhash`.

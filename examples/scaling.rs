@@ -1,6 +1,5 @@
-//! How the reads of one node scale with threads: calls its `fetch` in this process, so that
-//! neither sockets nor Thrift are measured. Two threads should do 1.9 times as many reads
-//! as one, where there are two cores.
+//! Measures how the read throughput of one node scales with threads. It calls `fetch` in this process, so
+//! sockets and Thrift are not involved. On two cores, two threads should read 1.9 times as fast as one.
 //!
 //!     cargo run --release --example scaling
 
@@ -23,18 +22,18 @@ mod common;
 
 use common::{machine, median};
 
-/// Measures the reads of one store node, in this process, by several threads.
+/// Measures the in-process read throughput of one store node with different numbers of threads
 #[derive(Parser)]
 struct Options {
-    /// Keys in the store
+    /// Number of keys in the store
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     keys: usize,
 
-    /// Rounds, in each of which all numbers of threads are measured
+    /// Number of rounds. Each round measures every thread count
     #[arg(long, value_name = "N", default_value_t = 3)]
     rounds: usize,
 
-    /// Milliseconds of each measurement
+    /// Duration of each measurement, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 1000)]
     millis: u64,
 }
@@ -50,7 +49,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let handler = StoreHandler::new(Store::new(node.clone(), None, StoreLimits::default()));
     let served = handler.clone();
     thread::scope(|scope| {
-        // A node that is given itself as its peer starts a new network.
+        // A node that has itself as its only peer starts a new cluster.
         let own = node.location().clone();
         let serving = scope.spawn(move || serve(served, StoreSyncProcessor::new, &[own]));
         let measured = measure(&options, &handler);
@@ -60,7 +59,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     })
 }
 
-/// Writes the keys, then prints rates and their ratios to one thread.
+/// Writes the keys, and then prints the read rate for each thread count and its ratio to one thread.
 fn measure(options: &Options, store: &Store) -> Result<(), String> {
     let keys: Vec<String> = (0..options.keys)
         .map(|key| format!("key{key:09}"))
@@ -87,13 +86,13 @@ fn measure(options: &Options, store: &Store) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads per second by so many threads at the same time.
+/// Returns the total reads per second of `threads` concurrent threads.
 fn rate(store: &Store, keys: &[String], threads: usize, time: Duration) -> f64 {
     let barrier = Barrier::new(threads);
     let reads = |thread: usize| {
         barrier.wait();
         let start = Instant::now();
-        // Each thread starts at another key. A stride that is prime visits all keys.
+        // Each thread starts at a different key. A prime stride visits all keys.
         let mut at = keys.len() * thread / threads;
         let mut reads = 0;
         while reads % 64 != 0 || start.elapsed() < time {

@@ -1,4 +1,4 @@
-//! `Authority`: a CA whose files, and the certificates that it signs, are in one folder.
+//! `Authority`: a certificate authority (CA) that keeps its own files and its certificates in one directory.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -14,32 +14,32 @@ use rcgen::{
 /// The common name of the CA.
 const NAME: &str = "thrifty-p2p network CA";
 
-/// How long the certificate of the CA is valid.
+/// How long the CA's certificate is valid.
 const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// Certificates are valid from this long before their creation, because clocks differ.
+/// Certificates are backdated by this much, so that hosts with slow clocks accept them.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
 /// What a certificate is valid for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// A node: both sides of a connection.
+    /// A node, which acts as both a TLS server and a TLS client.
     Node,
-    /// A client: the client side only, so its key cannot be used to run a node.
+    /// A client. Its certificate is not valid for a TLS server, so it cannot be used to run a node.
     Client,
 }
 
-/// A CA. Its certificate is `ca.pem` and its private key `ca.key`, in its folder.
+/// A CA. Its directory holds its certificate, `ca.pem`, and its private key, `ca.key`.
 pub struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// The CA in `folder`. Creates one if there is none.
+    /// Opens the CA in `folder`, or creates one if there is none.
     ///
     /// # Errors
-    /// A file cannot be read or written, or `ca.key` is invalid.
+    /// Fails if a file cannot be read or written, or if `ca.key` is invalid.
     pub fn in_folder(folder: &Path) -> io::Result<Authority> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, NAME);
@@ -65,13 +65,13 @@ impl Authority {
 
     /// Creates a certificate `NAME.pem` and its private key `NAME.key`, valid until `until`.
     ///
-    /// The programs of a network do not check the names in certificates. For other clients,
-    /// which may check them, the names are those of the local host.
+    /// The thrifty-p2p commands do not check the host names in certificates. Other clients may check them, so
+    /// the certificate is issued for `localhost` and `127.0.0.1`.
     ///
-    /// The files of an earlier certificate of that name are replaced.
+    /// Any existing certificate and key with the same name are replaced.
     ///
     /// # Errors
-    /// One of the files cannot be written.
+    /// Fails if `name` is `ca`, or if a file cannot be written.
     pub fn issue(&self, name: &str, role: Role, until: SystemTime) -> io::Result<()> {
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).map_err(io::Error::other)?;
@@ -90,7 +90,9 @@ impl Authority {
         let signed = signed.map_err(io::Error::other)?;
         let file = |ending| self.folder.join(format!("{name}.{ending}"));
         if name == "ca" {
-            return Err(io::Error::other("`ca` is the name of the CA's own files"));
+            return Err(io::Error::other(
+                "the name `ca` is reserved for the CA's own files; choose another name",
+            ));
         }
         for ending in ["key", "pem"] {
             match fs::remove_file(file(ending)) {

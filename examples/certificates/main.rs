@@ -1,12 +1,12 @@
-//! Creates a CA for a network, and certificates signed by it, to try TLS with.
+//! Creates a certificate authority (CA) and signed certificates, so that you can try out TLS.
 //!
-//! `cargo run --example certificates -- FOLDER one two --client me` creates `ca.pem` and its
-//! private key `ca.key` in FOLDER, if they do not exist. For each name it creates a certificate
-//! and its private key: `one.pem` and `one.key`, and so on. Run it again to renew them. Start a node or a client with
-//! `--tls-cert FOLDER/one.pem --tls-key FOLDER/one.key --tls-ca FOLDER/ca.pem`.
+//! `cargo run --example certificates -- FOLDER one two --client me` creates `ca.pem` and its private key
+//! `ca.key` in the directory FOLDER, unless they already exist. For each name, it then creates a certificate
+//! and a private key, such as `one.pem` and `one.key`. Run it again to renew them. Start a node or a client
+//! with `--tls-cert FOLDER/one.pem --tls-key FOLDER/one.key --tls-ca FOLDER/ca.pem`.
 //!
-//! Anyone who has `ca.key` can create certificates that the network accepts. Do not copy it to
-//! the nodes. In production, keep the CA on another host, in a program made for that.
+//! Anyone who has `ca.key` can create certificates that the cluster accepts, so do not copy it to the nodes.
+//! In production, use dedicated CA software on a separate host.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,26 +20,27 @@ mod authority;
 use authority::{Authority, Role};
 
 /// The exit statuses, for `--help`.
-const STATUSES: &str = "Exit status: 0 done, 1 failed, 2 wrong usage.";
+const STATUSES: &str = "Exit status: 0 on success, 1 on failure, and 2 for invalid usage.";
 
-/// Creates a CA, if there is none, and certificates for nodes and clients
+/// Creates a certificate authority (CA) and certificates for nodes and clients
 ///
-/// Never replaces a CA. The certificates of names that are given again are replaced by new ones.
+/// An existing CA is reused and never replaced. If you give a name that already has a certificate, that
+/// certificate is replaced.
 #[derive(Parser)]
 #[command(after_help = STATUSES)]
 struct Options {
-    /// The folder of the files. It is created if it does not exist
+    /// Directory for the certificates and keys. It is created if it does not exist
     folder: PathBuf,
 
-    /// A node. Its certificate is valid for both sides of a connection
+    /// Name of a node. Its certificate can both accept and make connections
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 
-    /// A client. Its certificate is not valid for a server
+    /// Name of a client. Its certificate can make connections, but cannot be used to run a node
     #[arg(long = "client", value_name = "NAME")]
     clients: Vec<String>,
 
-    /// The number of days for which the certificates are valid
+    /// Number of days for which the certificates are valid
     #[arg(long, value_name = "N", default_value_t = 90,
         value_parser = clap::value_parser!(u64).range(1..=3650))]
     days: u64,

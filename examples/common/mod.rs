@@ -1,7 +1,7 @@
-//! What the measuring examples share: programs built beside them, a store node as a child
-//! process, and the words for results.
+//! Helpers that the benchmark examples share: finding the built commands, running a store node as a child
+//! process, and summarizing results.
 
-#![allow(dead_code)] // Each example uses a part of it.
+#![allow(dead_code)] // Each example uses only some of the helpers.
 
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
@@ -10,23 +10,23 @@ use std::thread;
 
 use thrifty_p2p::location::Location;
 
-/// The path of a program that was built in the same way as this example.
+/// Returns the path of a command that was built with the same profile as this example.
 pub fn program(name: &str) -> io::Result<PathBuf> {
     let example = std::env::current_exe()?;
     let folder = example.ancestors().nth(2).ok_or(io::ErrorKind::NotFound)?;
     Ok(folder.join(name))
 }
 
-/// A store node, killed when this is dropped.
+/// A store node that runs as a child process. Dropping it kills the process.
 pub struct Node {
     process: Child,
-    /// Where it is called.
+    /// The address at which the node accepts calls.
     pub location: Location,
 }
 
 impl Node {
-    /// Starts `storeserver` on a free port and returns when it serves: in the network of
-    /// `peer`, or in a new one.
+    /// Starts `storeserver` on a free port and waits until it is serving. The node joins the cluster of
+    /// `peer`, or starts a new cluster if `peer` is `None`.
     pub fn start(peer: Option<&Location>) -> io::Result<Node> {
         const SERVING: &str = "Starting the server at ";
         let mut command = Command::new(program("storeserver")?);
@@ -43,9 +43,9 @@ impl Node {
             let (_, location) = line.split_once(SERVING)?;
             location.trim_end_matches('.').parse().ok()
         });
-        // The node must not block on a full pipe.
+        // Keep draining stderr, so that the node does not block on a full pipe.
         thread::spawn(move || lines.for_each(drop));
-        let ended = || io::Error::other("storeserver ended before it served");
+        let ended = || io::Error::other("storeserver exited before it started serving");
         let location = location.ok_or_else(ended)?;
         Ok(Node { process, location })
     }
@@ -58,15 +58,15 @@ impl Drop for Node {
     }
 }
 
-/// The value in the middle, or the upper one of two. NaN if there is none.
+/// Returns the median, or NaN if there are no values. Of two middle values, it returns the higher one.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// The machine, and whether figures measured by this build are worth anything.
+/// Describes the machine, and warns if this is a debug build.
 pub fn machine() -> String {
     let cores = thread::available_parallelism().map_or(0, |cores| cores.get());
-    let build = ["", ", a debug build: not for measurements"][usize::from(cfg!(debug_assertions))];
+    let build = ["", ", a debug build, not for measurements"][usize::from(cfg!(debug_assertions))];
     format!("{cores} cores{build}")
 }

@@ -1,7 +1,7 @@
-//! `AnyNode`: a client that calls any node of a store.
+//! `AnyNode`: a client that rotates between the nodes of a store.
 //!
-//! Calls for one key go to one node after another, which forward them. Batched calls go to the
-//! primaries, by a [`RingClient`].
+//! Single-key calls go to each node in turn, and that node forwards them. Batched calls go directly to the
+//! primaries through a [`RingClient`].
 
 use std::sync::Arc;
 use std::thread;
@@ -17,7 +17,7 @@ use thrifty_p2p::store::placement::Key;
 use super::nodes::Nodes;
 use super::workload::{CallError, KeyValueStore, Versioned, Write};
 
-/// The calls after which a client changes to another node.
+/// The number of calls after which a client switches to another node.
 const CALLS_PER_NODE: u32 = 50;
 
 /// How long a client waits for a node that it may call.
@@ -26,12 +26,12 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause before the client looks for such a node again.
 const SEARCH_PAUSE: Duration = Duration::from_millis(2);
 
-/// A client that calls one of several nodes. It changes to another node after some calls, and
-/// if its node exits.
+/// A client that calls one node at a time. It switches to another node after a fixed number of calls, or when
+/// its node exits.
 pub struct AnyNode {
     dialer: Dialer,
     nodes: Nodes,
-    /// The number of the node that is called. None to choose one.
+    /// The number of the current node, or `None` if the next call must choose a node.
     current: Option<u64>,
     /// A client of that node.
     client: Option<StoreClient>,
@@ -44,12 +44,12 @@ pub struct AnyNode {
 }
 
 impl AnyNode {
-    /// A client without TLS. `choice` selects its first node.
+    /// Creates a client without TLS. `choice` selects its first node.
     pub fn new(nodes: Nodes, choice: usize) -> AnyNode {
         AnyNode::of(Dialer::default(), nodes, choice)
     }
 
-    /// A client that connects by `dialer`. `choice` selects its first node.
+    /// Creates a client that connects with `dialer`. `choice` selects its first node.
     pub fn of(dialer: Dialer, nodes: Nodes, choice: usize) -> AnyNode {
         AnyNode {
             dialer,
@@ -62,8 +62,8 @@ impl AnyNode {
         }
     }
 
-    /// Makes a call. If its node has exited, a read is made once more at another node, but a write
-    /// is not: it may have taken effect.
+    /// Makes a call. If the node has exited, a read is retried on another node. A write is not retried, because
+    /// it may have taken effect.
     fn call<T>(
         &mut self,
         may_be_repeated: bool,
@@ -94,7 +94,7 @@ impl AnyNode {
         }
     }
 
-    /// The client for batched calls.
+    /// Returns the client for batched calls.
     fn ring(&mut self) -> Result<&RingClient, CallError> {
         if self.ring.is_none() {
             let (number, location) = self.choose(Instant::now() + SEARCH_TIMEOUT)?;
@@ -122,7 +122,7 @@ impl AnyNode {
         Ok((number, self.client.get_or_insert_with(connect)))
     }
 
-    /// Waits for a node that may be called, and starts a call in its entry of [`Nodes`].
+    /// Waits for a node that may be called, and registers the start of a call with [`Nodes`].
     fn choose(&self, deadline: Instant) -> Result<(u64, Location), CallError> {
         while Instant::now() < deadline && !self.nodes.is_closed() {
             match self.nodes.start_call(self.current, self.choice) {

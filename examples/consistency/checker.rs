@@ -1,15 +1,15 @@
 //! The consistency checker: a workload that checks whether a store is linearizable.
 //!
-//! * [`workload`]: the threads that write and read.
-//! * [`history`]: the operations on each key.
-//! * [`linearizable`]: whether the operations on a key have an order.
-//! * [`report`]: the counts, and the line that shows them.
-//! * [`any_node`]: a client that calls any node of a store.
-//! * [`nodes`]: the nodes that clients may call.
+//! * [`workload`] runs the threads that write and read.
+//! * [`history`] records the operations on each key.
+//! * [`linearizable`] decides whether a key's operations are linearizable.
+//! * [`report`] counts and formats the results.
+//! * [`any_node`] is a client that rotates between the nodes of a store.
+//! * [`nodes`] tracks which nodes the clients may call.
 //!
-//! A call that is refused, or replied to with an exception, is a failed call. If a node is
-//! expected to exit ([`Nodes::expect_exit`]) and cannot be reached, the call is not a failed one:
-//! a read is made at another node instead, and whether a write took effect is unknown.
+//! A call counts as failed if it is refused or answered with an exception. It does not count as failed if its
+//! node is unreachable and was expected to exit ([`Nodes::expect_exit`]). In that case a read is retried on
+//! another node, and a write is recorded with an unknown outcome.
 
 pub mod any_node;
 pub mod history;

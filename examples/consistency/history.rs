@@ -1,12 +1,12 @@
-//! `History`: the operations on each key, and whether they are linearizable.
+//! `History`: records the operations on each key, and checks that they are linearizable.
 //!
-//! Each write has a value of its own: a number in its bytes. An operation starts before its call
-//! and ends after its reply, by one monotonic clock. A write without a reply, or with an error,
-//! may take effect at any time, or never. A read without a reply counts for nothing.
+//! Each write has a unique value, which encodes the write's number. An operation's start is recorded before the
+//! call and its end after the reply, both on the same monotonic clock. A write that gets no reply or an error
+//! may take effect at any time, or never. A read without a reply is ignored.
 //!
-//! The operations on a key are checked and dropped while none of them is in progress, about every
-//! second. Some hot keys always have an operation in progress for a while, for example while a
-//! node hangs. A key with [`MAX_UNCHECKED`] operations is to be left alone until then.
+//! About once a second, a key's operations are checked and discarded, at a moment when none is in progress. A
+//! hot key may have no such moment for a while, for example while a node hangs. Once a key has
+//! [`MAX_UNCHECKED`] operations, the workload must leave it alone until they have been checked.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -18,19 +18,19 @@ use super::linearizable::{Checker, Kind, Operation, Verdict};
 /// The size of all values, in bytes.
 const VALUE_SIZE: usize = 60;
 
-/// Operations on one key that are kept, some megabytes.
+/// The maximum number of unchecked operations per key. They take a few megabytes.
 const MAX_UNCHECKED: usize = 50_000;
 
-/// The operations on a key are checked when they are so many,
+/// A key's operations are checked once there are this many.
 const PART_SIZE: usize = 500;
 
-/// or when the first one is so old.
+/// A key's operations are also checked once the oldest is this old.
 const PART_AGE: Duration = Duration::from_secs(1);
 
-/// The limit of each check. It takes about a second.
+/// The maximum number of states that one check visits. Reaching it takes about a second.
 const LIMIT: usize = 300_000;
 
-/// The number that stands for a value that no write has.
+/// The number recorded for a value that no write of this workload produced.
 const FOREIGN: u64 = 0;
 
 /// The operations on all keys. Keys are numbered from 0.
@@ -43,7 +43,7 @@ pub struct History {
 
 /// The operations on one key.
 struct KeyHistory {
-    /// Those that were not checked yet.
+    /// The operations that have not been checked yet.
     operations: Vec<Operation>,
     in_progress: usize,
     acknowledged: u64,
@@ -58,14 +58,14 @@ pub struct Started {
 
 /// Why the operations on a key are not known to be linearizable.
 pub enum Problem {
-    /// They have no order.
+    /// The operations have no valid order.
     Violation(String),
-    /// The check was ended at its limit.
+    /// The check reached its search limit without a verdict.
     Undecided,
 }
 
 impl History {
-    /// The history of this many keys that have no value.
+    /// Creates an empty history for `keys` keys, none of which has a value.
     pub fn new(keys: usize) -> History {
         let key = || KeyHistory {
             operations: Vec::new(),
@@ -80,27 +80,27 @@ impl History {
         }
     }
 
-    /// The number of keys.
+    /// Returns the number of keys.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// How many writes and deletions of a key were acknowledged.
+    /// Returns how many writes and deletions of a key were acknowledged.
     pub fn acknowledged(&self, key: usize) -> u64 {
         self.keys[key].lock().acknowledged
     }
 
-    /// Must the key be left alone until its operations are checked?
+    /// Returns true if the key must be left alone until its operations have been checked.
     pub fn is_full(&self, key: usize) -> bool {
         self.keys[key].lock().operations.len() >= MAX_UNCHECKED
     }
 
-    /// The number of a new write.
+    /// Returns a unique number for a new write.
     pub fn next_write(&self) -> u64 {
         self.last_write.fetch_add(1, SeqCst) + 1
     }
 
-    /// Starts an operation on a key, before its call.
+    /// Records the start of an operation on a key. Call this before sending the request.
     pub fn start(&self, key: usize) -> Started {
         let mut history = self.keys[key].lock();
         history.in_progress += 1;
@@ -108,19 +108,19 @@ impl History {
         Started { key, time }
     }
 
-    /// Ends a read, after its reply: what it returned. None if it failed.
+    /// Records the end of a read. `reply` is what the read returned, or `None` if it failed.
     ///
     /// # Errors
-    /// The operations on the key were checked now, and there is a problem.
+    /// Returns a problem if this triggered a check of the key's operations and the check did not pass.
     pub fn end_read(&self, started: &Started, reply: Option<Option<&[u8]>>) -> Result<(), Problem> {
         let kind = reply.map(|value| Kind::Read(value.map(write_of)));
         self.end(started, kind, true)
     }
 
-    /// Ends the write with this number, or the deletion if there is none.
+    /// Records the end of the write with the given number, or of a deletion if there is no number.
     ///
     /// # Errors
-    /// As for [`end_read`](History::end_read).
+    /// Fails in the same cases as [`end_read`](History::end_read).
     pub fn end_write(
         &self,
         started: &Started,
@@ -131,11 +131,11 @@ impl History {
         self.end(started, Some(kind), is_acknowledged)
     }
 
-    /// Ends a write that was made only if the key had the value `from`, or none, and that replaced it
-    /// by that of the write with this number, or by none.
+    /// Records the end of a conditional write. It required the key to have the value `from`, and replaced that
+    /// with the value of the given write number. In both positions, `None` stands for no value.
     ///
     /// # Errors
-    /// As for [`end_read`](History::end_read).
+    /// Fails in the same cases as [`end_read`](History::end_read).
     pub fn end_swap(
         &self,
         started: &Started,
@@ -168,15 +168,15 @@ impl History {
         Ok(())
     }
 
-    /// Checks the operations on a key that were not checked yet. None is in progress.
+    /// Checks the remaining operations on a key. No operation on the key may be in progress.
     ///
     /// # Errors
-    /// There is a problem.
+    /// Returns a problem if the check does not pass.
     pub fn check(&self, key: usize) -> Result<(), Problem> {
         self.keys[key].lock().check()
     }
 
-    /// The time since the start, in nanoseconds.
+    /// Returns the nanoseconds since the history was created.
     fn now(&self) -> u64 {
         self.began.elapsed().as_nanos() as u64
     }
@@ -193,12 +193,12 @@ impl KeyHistory {
     }
 }
 
-/// The value of a write.
+/// Returns the value for the write with this number.
 pub fn value_of(write: u64) -> Vec<u8> {
     format!("{write:.<VALUE_SIZE$}").into_bytes()
 }
 
-/// The number of the write that has this value.
+/// Returns the number of the write that produced `value`.
 fn write_of(value: &[u8]) -> u64 {
     let text = String::from_utf8_lossy(value);
     text.trim_end_matches('.').parse().unwrap_or(FOREIGN)

@@ -1,22 +1,23 @@
-//! Is the history of one key linearizable? That is: is there an order of its operations in which
-//! each read returns the value of the last write before it, and in which an operation that ended
-//! before another one started comes before it?
+//! Checks whether the history of one key is linearizable.
 //!
-//! The search is the one of Wing and Gong ("Testing and verifying concurrent objects", 1993) with
-//! the cache of Lowe ("Testing for linearizability", 2017). It extends orders operation by
-//! operation, and visits each pair of (operations ordered so far, current value) only once. See
-//! [`search`]. Three facts keep it small:
+//! A history is linearizable if its operations can be put in an order that meets two conditions. Each read
+//! returns the value of the last write before it. And if one operation ended before another started, it also
+//! comes first in the order.
 //!
-//! * Each write has a value of its own, so a read names its write.
-//! * An operation without a reply may have taken effect at any time after its start, or never. A
-//!   read without a reply is dropped. A [`Swap`](Kind::Swap) without a reply has taken effect only
-//!   if its value is read: otherwise the history has an order without it too.
-//! * If no operation is in progress, the history can be cut: of the operations before the cut only
-//!   the possible values and the writes without a reply matter for those after it. [`Checker`]
-//!   checks one part after another in bounded memory.
+//! The [`search`] uses the algorithm of Wing and Gong ("Testing and verifying concurrent objects", 1993) with
+//! Lowe's cache ("Testing for linearizability", 2017). It extends an order one operation at a time, and visits
+//! each state (the set of ordered operations and the current value) only once. Three facts keep it small:
 //!
-//! The module knows no socket and no clock. Times are nanoseconds of any one monotonic clock.
-//! Operations whose times touch (one ends when the other starts) count as concurrent.
+//! * Each write has a unique value, so the result of a read identifies the write that it saw.
+//! * An operation without a reply may have taken effect at any time after its start, or never. A read without
+//!   a reply is therefore dropped. A [`Swap`](Kind::Swap) without a reply is assumed to have taken effect only
+//!   if its value is read. Otherwise, any valid order is still valid without it.
+//! * The history can be cut whenever no operation is in progress. Later operations depend only on the values
+//!   that the key may have at the cut, and on earlier writes without a reply. [`Checker`] uses this to check
+//!   one part after another in bounded memory.
+//!
+//! This module does no I/O and reads no clock. Times are nanoseconds on any single monotonic clock. Two
+//! operations count as concurrent if one ends at exactly the time when the other starts.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ use search::{Outcome, Search};
 pub struct Operation {
     /// When the call began, before anything was sent.
     pub start: u64,
-    /// When its reply was received. None if there was none, or if it was an error: the operation
-    /// may take effect at any time after its start, or never.
+    /// When the reply was received, or `None` if there was no reply or an error. Without a reply, the
+    /// operation may take effect at any time after its start, or never.
     pub end: Option<u64>,
     /// What was called, and what a read returned.
     pub kind: Kind,
@@ -43,19 +44,19 @@ pub struct Operation {
 /// What an operation does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Writes this value. No other write of the history has it.
+    /// Writes this value, which no other write in the history uses.
     Write(u64),
     /// Deletes the key.
     Delete,
-    /// Returned this value, or none.
+    /// A read that returned this value, or `None` if the key had no value.
     Read(Option<u64>),
-    /// Found the value `from` and replaced it by `to` in one step: a conditional write. No other
-    /// write of the history has the value `to`. Without a reply, one to no value counts as a deletion.
+    /// A conditional write, which found the value `from` and atomically replaced it with `to`. No other write
+    /// in the history uses the value `to`. A swap to `None` without a reply is treated as a plain deletion.
     Swap { from: Option<u64>, to: Option<u64> },
 }
 
 impl Kind {
-    /// The value that the key has after the operation.
+    /// Returns the value that the key has after the operation.
     fn value(self) -> Option<u64> {
         match self {
             Kind::Write(value) => Some(value),
@@ -65,7 +66,7 @@ impl Kind {
         }
     }
 
-    /// The value that the key must have before the operation, if it must have a certain one.
+    /// Returns the value that the key must have before the operation, or `None` if any value is allowed.
     fn needs(self) -> Option<Option<u64>> {
         match self {
             Kind::Read(value) | Kind::Swap { from: value, .. } => Some(value),
@@ -74,19 +75,19 @@ impl Kind {
     }
 }
 
-/// What a check has found.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order.
+    /// The operations have a valid order.
     Linearizable,
-    /// There is none. The operations that show it.
+    /// There is no valid order, as the counterexample shows.
     Violation(Counterexample),
-    /// The search was ended at its limit.
+    /// The search reached its limit without a result.
     Undecided,
 }
 
-/// Checks the whole history of a key that has no value before it. Visits at most `limit` pairs
-/// of (ordered operations, value); a pair takes some hundred bytes while the check runs.
+/// Checks the whole history of a key that initially has no value. The search visits at most `limit` states,
+/// and each state takes a few hundred bytes while the check runs.
 pub fn check(history: &[Operation], limit: usize) -> Verdict {
     Checker::new(limit).check(history)
 }
@@ -98,32 +99,33 @@ pub struct Checker {
     before: Before,
 }
 
-/// What the operations before a part have left.
+/// What the earlier parts of a history pass on to the next part.
 #[derive(Debug, Clone, Default)]
 struct Before {
-    /// The values that the key may have, each with the fewest of `deletes` that it takes.
+    /// The values that the key may have. Each maps to the smallest number of `deletes` that must have taken
+    /// effect to reach it.
     values: BTreeMap<Option<u64>, usize>,
-    /// The writes without a reply whose value was not read yet: value and start.
+    /// The writes without a reply whose value has not been read yet, as a map from value to start time.
     writes: BTreeMap<u64, u64>,
-    /// The starts of the deletions without a reply, sorted.
+    /// The start times of the deletions without a reply, in sorted order.
     deletes: Vec<u64>,
-    /// The swaps without a reply whose value was not read yet: start and `from`, by `to`.
+    /// The swaps without a reply whose value has not been read yet, as a map from `to` to start time and `from`.
     swaps: BTreeMap<u64, (u64, Option<u64>)>,
 }
 
 impl Checker {
-    /// A checker of a key that has no value yet. `limit` as for [`check`].
+    /// Creates a checker for a key that has no value yet. `limit` has the same meaning as in [`check`].
     pub fn new(limit: usize) -> Checker {
         let mut before = Before::default();
         before.values.insert(None, 0);
         Checker { limit, before }
     }
 
-    /// Checks the next part of the history. All its operations start after those of earlier
-    /// parts that have an end have ended.
+    /// Checks the next part of the history. All its operations must start after the last reply in the earlier
+    /// parts.
     ///
-    /// After a violation, or if it is undecided, the next part may begin with any value of this
-    /// part. So one fault is seldom found twice.
+    /// After a violation or an undecided check, the next part may begin with any value from this part. That
+    /// usually prevents one fault from being reported twice.
     pub fn check(&mut self, part: &[Operation]) -> Verdict {
         let outcome = self.before.search(part).run(self.limit);
         let find = |time, is_certain| {
@@ -149,7 +151,7 @@ impl Checker {
 }
 
 impl Before {
-    /// The search for an order of a part.
+    /// Prepares the search for a valid order of `part`.
     fn search(&self, part: &[Operation]) -> Search {
         let mut all = self.clone();
         all.add_unknown(part);
@@ -171,7 +173,7 @@ impl Before {
         self.deletes.sort_unstable();
     }
 
-    /// Adds the operations of a part that was checked, except for the possible values.
+    /// Updates the unanswered operations after `part` has been checked. The caller updates `values`.
     fn add(&mut self, part: &[Operation]) {
         self.add_unknown(part);
         for operation in self.certain(part) {
@@ -182,9 +184,9 @@ impl Before {
         }
     }
 
-    /// The operations of a part that have taken effect: those with a reply, and the swaps of this
-    /// part or an earlier one whose value another one of them needs. Such a swap ended at the latest
-    /// with the first of those.
+    /// Returns the operations that have certainly taken effect. These are the operations in `part` that got a
+    /// reply, and any unanswered swap (from this or an earlier part) whose value a certain operation observed.
+    /// Such a swap is given the end time of the first operation that observed it.
     fn certain(&self, part: &[Operation]) -> Vec<Operation> {
         let with_reply = part.iter().filter(|operation| operation.end.is_some());
         let mut certain: Vec<Operation> = with_reply.copied().collect();
@@ -209,7 +211,7 @@ impl Before {
         certain
     }
 
-    /// Adds every value of a part, and none, to the possible values.
+    /// Allows the next part to begin with any value from `part`, or with no value.
     fn allow_any(&mut self, part: &[Operation]) {
         self.values.insert(None, 0);
         for operation in part.iter().filter(|operation| operation.end.is_some()) {

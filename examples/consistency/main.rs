@@ -1,13 +1,13 @@
-//! Writes and reads keys of a store, checks whether it is linearizable, and prints one line a
-//! second.
+//! Writes and reads keys in a store, checks that the results are linearizable, and prints one line per second.
 //!
-//! Leave it running in one terminal and kill, stop and restart nodes of the store in another one.
-//! It calls all nodes. Each line shows the reads and writes so far, the failed calls, the
-//! violations, the longest time for which a key could not be read or written since the last line,
-//! and the state of the store. If the line ends with `settled`, the next node may be killed without
-//! loss. A violation is a part of the history of one key that no order of its operations explains:
-//! for example a lost write, or a read that returns an older value than the one before. The first
-//! ones are printed at the end.
+//! Leave it running in one terminal while you kill, pause and restart nodes in another. It calls all nodes of
+//! the store. Each line shows the reads, writes, failed calls and violations so far, the longest time for which
+//! a key was unavailable since the previous line, and the state of the store. When the state is `settled`, you
+//! can kill the next node without losing data.
+//!
+//! A violation is a part of one key's history that no order of its operations can explain. Examples are a lost
+//! write, or a read that returns an older value than an earlier read. The first violations are printed at the
+//! end of the run.
 //!
 //! `cargo run --example consistency -- 127.0.0.1:9900`
 
@@ -24,37 +24,39 @@ use thrifty_p2p::shutdown::Shutdown;
 use thrifty_p2p::status::store::StoreStatus;
 
 #[allow(dead_code, unused_imports)] // The tests use all of it.
-#[path = "checker.rs"] // The tests load it by its path too. So its modules are in this folder.
+#[path = "checker.rs"]
+// The tests also load it by path, which is why its submodules are in this directory.
 mod checker;
 
 use checker::{AnyNode, KeyValueStore, Nodes, Report, Workload};
 
-/// The threads that write, and the threads that read.
+/// The numbers of writer threads and reader threads.
 const WRITERS: usize = 4;
 const READERS: usize = 4;
 
-/// The time between two lines.
+/// The time between two lines of output.
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the last reads and the deletions may take.
+/// The time allowed for the final reads and for deleting the keys.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The exit status after a second ctrl-C.
 const INTERRUPTED: i32 = 130;
 
 /// The exit statuses, for `--help`.
-const STATUSES: &str = "Exit status: 0 no call failed and there was no violation, 1 a call failed \
-    or there was a violation, 2 wrong usage, or there is no such store, 130 a second ctrl-C.";
+const STATUSES: &str = "Exit status: 0 if no call failed and there was no violation, 1 if a call \
+    failed, there was a violation or a check was undecided, 2 for invalid usage or if the store cannot \
+    be reached, and 130 after a second Ctrl-C.";
 
-/// Writes and reads keys of a store, checks whether it is linearizable, and prints one line a second
+/// Writes and reads keys in a store, checks that the results are linearizable, and prints one line per second
 #[derive(Parser)]
 #[command(after_help = STATUSES)]
 struct Options {
-    /// Any node of the store
+    /// Address of any node of the store
     #[arg(value_name = "HOST:PORT")]
     peer: Location,
 
-    /// Stop after this time [default: run until ctrl-C]
+    /// Stop after this many seconds [default: run until Ctrl-C]
     #[arg(long, value_name = "SECONDS")]
     seconds: Option<u64>,
 
@@ -73,8 +75,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the workload and prints its lines and, at the end or at ctrl-C, a summary and the first
-/// problems. Deletes its keys.
+/// Runs the workload and prints one line per second. When the time is up or Ctrl-C is pressed, it prints the
+/// first problems, deletes its keys, and prints a summary.
 fn run(options: Options) -> Result<Report, Error> {
     let dialer = Dialer::new(options.tls.identity()?);
     let peer = options.peer;
@@ -114,9 +116,11 @@ fn run(options: Options) -> Result<Report, Error> {
     let keys: Vec<Vec<u8>> = (0..workload.keys()).map(|key| workload.key(key)).collect();
 
     if stop.is_requested() {
-        eprintln!("a last look at each key, within 30 s; ctrl-C again ends at once");
+        eprintln!(
+            "reading each key once more, which takes up to 30 s; press Ctrl-C again to exit immediately"
+        );
     }
-    // Without a node there is nothing to wait for.
+    // If no node is answering, there is no point in waiting for the final reads.
     let time = if is_answered {
         END_TIMEOUT
     } else {
@@ -131,7 +135,7 @@ fn run(options: Options) -> Result<Report, Error> {
     let is_kept = |key: &&Vec<u8>| store.put(key, None).is_err();
     if let kept @ 1.. = keys.iter().filter(is_kept).count() {
         eprintln!(
-            "not deleted: {} that start with {name:?}",
+            "could not delete {} with the prefix {name:?}",
             counted(kept, "key")
         );
     }
@@ -140,8 +144,8 @@ fn run(options: Options) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Replaces `nodes` by those of the store, of which `peer` was one. Returns the state of the store,
-/// for a line. None if no node answers.
+/// Updates `nodes` with the store's current nodes, asking the known nodes first and `peer` last. Returns the
+/// state of the store for the output line, or `None` if no node answers.
 fn refresh(dialer: &Dialer, nodes: &Nodes, peer: &Location) -> Option<String> {
     let known = nodes.locations();
     let mut replies = known.iter().chain([peer]);

@@ -1,7 +1,7 @@
-//! `Nodes`: the nodes of a store that clients may call.
+//! `Nodes`: tracks which nodes of a store the clients may call.
 //!
-//! A test, or the user, stops and kills nodes while clients call them. From `Nodes`, a client learns
-//! which nodes it may call, and whether a failed call to a node is a fault of the store.
+//! A test or a user stops and kills nodes while clients are calling them. `Nodes` tells a client which nodes it
+//! may call, and whether a failed call counts as a fault of the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use thrifty_p2p::location::Location;
 
-/// The nodes that clients may call. A cheap handle; clones share the nodes.
+/// The nodes that clients may call. Cloning it is cheap, and all clones share the same state.
 #[derive(Clone, Default)]
 pub struct Nodes {
-    /// Held briefly, never during a call.
+    /// Locked briefly, and never during a call.
     table: Arc<Mutex<Table>>,
 }
 
@@ -21,26 +21,26 @@ pub struct Nodes {
 struct Table {
     /// The nodes by their number. A node that restarts gets a new number.
     nodes: BTreeMap<u64, Entry>,
-    /// The last number in use.
+    /// The last number that was assigned.
     last: u64,
     /// Every node may exit at any time.
     all_may_exit: bool,
-    /// From this time on no node may be called. None: there is no such time.
+    /// If set, no node may be called after this time.
     closes_at: Option<Instant>,
 }
 
 struct Entry {
     location: Location,
-    /// The node is about to exit: calls to it may fail, and no client chooses it.
+    /// True if the node is about to exit. Calls to it may fail, and no client switches to it.
     may_exit: bool,
-    /// No client calls the node. The entry is removed after the last call in flight.
+    /// True if no client may call the node. The entry is removed when its last in-flight call ends.
     is_excluded: bool,
     /// Calls in flight.
     calls: usize,
 }
 
 impl Nodes {
-    /// Nodes that exit only after [`expect_exit`](Nodes::expect_exit).
+    /// Creates a set of nodes, each of which may exit only after [`expect_exit`](Nodes::expect_exit).
     pub fn new(locations: impl IntoIterator<Item = Location>) -> Nodes {
         let nodes = Nodes::default();
         for location in locations {
@@ -49,15 +49,15 @@ impl Nodes {
         nodes
     }
 
-    /// Nodes that may exit at any time. A lost connection is never a failed call, as long as
-    /// another node can be called.
+    /// Creates a set of nodes that may exit at any time. A lost connection never counts as a failed call, as
+    /// long as another node can be called.
     pub fn that_may_exit(locations: impl IntoIterator<Item = Location>) -> Nodes {
         let nodes = Nodes::new(locations);
         nodes.table.lock().all_may_exit = true;
         nodes
     }
 
-    /// The locations of all nodes.
+    /// Returns the locations of all nodes.
     pub fn locations(&self) -> Vec<Location> {
         let table = self.table.lock();
         let locations = table.nodes.values().map(|entry| entry.location.clone());
@@ -93,8 +93,8 @@ impl Nodes {
         number
     }
 
-    /// Marks the node at `location`, because its process is about to exit. Clients that call it
-    /// continue until they lose the connection.
+    /// Records that the node at `location` is about to exit. Clients that are using it keep doing so until they
+    /// lose the connection.
     pub fn expect_exit(&self, location: &Location) {
         for entry in self.table.lock().nodes.values_mut() {
             entry.may_exit |= entry.location == *location;
@@ -111,7 +111,7 @@ impl Nodes {
         table.nodes.values().any(|e| e.location == *location)
     }
 
-    /// From this time on no node may be called, and nobody waits for one.
+    /// Sets the time after which no node may be called, and clients stop waiting for a node.
     pub fn close_at(&self, at: Instant) {
         self.table.lock().closes_at = Some(at);
     }
@@ -121,8 +121,8 @@ impl Nodes {
         closes_at.is_some_and(|at| Instant::now() >= at)
     }
 
-    /// Starts a call: to the node `current` if it may be called, otherwise to another one, which
-    /// `choice` selects. Returns its number and location. None if no node may be called.
+    /// Starts a call to the node `current` if it may be called, or else to another node that `choice` selects.
+    /// Returns the node's number and location, or `None` if no node may be called.
     pub(super) fn start_call(
         &self,
         current: Option<u64>,
@@ -138,8 +138,8 @@ impl Nodes {
         Some((number, entry.location.clone()))
     }
 
-    /// Ends a call. `unreachable`: there was no reply. Returns whether the node may have exited.
-    /// If it may and there was no reply, the node is excluded.
+    /// Ends a call, and returns true if the node was allowed to exit. Pass true for `unreachable` if there was
+    /// no reply. An unreachable node that was allowed to exit is excluded from further calls.
     pub(super) fn end_call(&self, number: u64, unreachable: bool) -> bool {
         let mut table = self.table.lock();
         let all_may_exit = table.all_may_exit;
@@ -159,13 +159,13 @@ impl Nodes {
 }
 
 impl Table {
-    /// May a client that calls this node continue to call it?
+    /// Returns true if a client that is using this node may keep using it.
     fn is_callable(&self, number: u64) -> bool {
         let entry = self.nodes.get(&number);
         entry.is_some_and(|entry| !entry.is_excluded)
     }
 
-    /// The number of a node that a client may choose. None if there is none.
+    /// Returns the number of a node that a client may switch to, or `None` if there is no such node.
     fn choose(&self, choice: usize) -> Option<u64> {
         let open = self.nodes.iter();
         let open = open.filter(|(_, entry)| !entry.may_exit && !entry.is_excluded);

@@ -1,4 +1,4 @@
-//! `Report`: the counts of a workload, and the line that shows them.
+//! `Report`: counts the results of a workload, and formats them as one line.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,13 +8,13 @@ use thrifty_p2p::plural::counted;
 
 use super::history::Problem;
 
-/// Descriptions of problems that are kept. Later ones are only counted.
+/// The maximum number of problem descriptions that are kept. Later problems are only counted.
 const MAX_PROBLEMS: usize = 20;
 
 /// The counts of a workload. A batched call counts once for each of its keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Reads with a reply.
+    /// Reads that got a reply.
     pub reads: u64,
     /// Acknowledged writes and deletions.
     pub writes: u64,
@@ -22,24 +22,24 @@ pub struct Report {
     pub failed: u64,
     /// Parts of the history of a key that are not linearizable.
     pub violations: u64,
-    /// Parts of the history of a key whose check was ended at its limit.
+    /// Parts of a key's history for which the check reached its search limit without a verdict.
     pub undecided: u64,
     /// The longest time for which a key could not be read, since the last
     /// [`Recorder::reset_stalls`].
     pub longest_read: Duration,
-    /// The longest time for which a key could not be written, as above.
+    /// The longest time for which a key could not be written, over the same period.
     pub longest_write: Duration,
     /// Descriptions of the first failed calls and violations.
     pub problems: Vec<String>,
 }
 
 impl Report {
-    /// Did no call fail, and are all histories linearizable?
+    /// Returns true if no call failed and all histories were shown to be linearizable.
     pub fn is_clean(&self) -> bool {
         self.failed + self.violations + self.undecided == 0
     }
 
-    /// The counts in one line. `longest` is the longest stall.
+    /// Formats the counts as one line. `longest` is the longest stall.
     pub fn line(&self, longest: Duration) -> String {
         format!(
             "{}, {}, {} failed, {}, longest {} ms",
@@ -58,7 +58,7 @@ impl Report {
     }
 }
 
-/// What a call does with its keys.
+/// Whether a call reads or writes its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Access {
     Read,
@@ -74,12 +74,12 @@ pub struct Recorder {
 #[derive(Default)]
 struct Counts {
     report: Report,
-    /// When the first call of a key began that failed, if none has succeeded since then.
+    /// For each key whose calls are currently failing, the start time of the first failed call.
     failing: HashMap<(Access, usize), Instant>,
 }
 
 impl Recorder {
-    /// The counts so far.
+    /// Returns the counts so far.
     pub fn report(&self) -> Report {
         self.counts.lock().report.clone()
     }
@@ -94,7 +94,7 @@ impl Recorder {
         (read, write)
     }
 
-    /// Counts a successful access to a key, by a call that began at that time.
+    /// Counts a successful access to a key by a call that started at `began`.
     pub fn succeeded(&self, access: Access, key: usize, began: Instant) {
         let mut counts = self.counts.lock();
         let failing = counts.failing.remove(&(access, key));
@@ -122,7 +122,7 @@ impl Recorder {
         counts.report.add_problem(problem);
     }
 
-    /// Counts a problem of a key with this name.
+    /// Counts a problem that the check found in the history of `key`.
     pub fn found(&self, key: &str, problem: Problem) {
         let report = &mut self.counts.lock().report;
         match problem {
@@ -132,7 +132,9 @@ impl Recorder {
             }
             Problem::Undecided => {
                 report.undecided += 1;
-                report.add_problem(format!("key {key:?}: the check was ended at its limit"));
+                report.add_problem(format!(
+                    "key {key:?}: the check reached its search limit without a verdict"
+                ));
             }
         }
     }

@@ -1,8 +1,8 @@
 //! `Workload`: threads that write and read keys of a store, and check what they have read.
 //!
-//! Every key has several writers and several readers. A few hot keys get half of the calls, so
-//! that calls of one key overlap; many others get the rest. Some calls have one key, others
-//! several at once. Some writes delete the key. Some depend on what the key has.
+//! Every key has several writers and several readers. A few hot keys receive half of all calls, so that calls
+//! to the same key overlap, and many other keys share the rest. The workload mixes single-key calls, batched
+//! calls, deletions and conditional writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,44 +14,44 @@ use thrifty_p2p::membership::Rng;
 use super::history::{History, Problem, Started, value_of};
 use super::report::{Access, Recorder, Report};
 
-/// The keys that get half of the calls.
+/// The number of hot keys, which together receive half of all calls.
 const HOT_KEYS: usize = 6;
 
-/// The other keys, for each writer.
+/// The number of other keys per writer.
 const KEYS_PER_WRITER: usize = 25;
 
-/// One call in so many is a batched one.
+/// One in this many calls is batched.
 const BATCH_INTERVAL: usize = 4;
 
-/// The most keys of a batched call.
+/// The maximum number of keys in a batched call.
 const MAX_BATCH: usize = 8;
 
-/// One write in so many is a deletion.
+/// One in this many writes is a deletion.
 const DELETE_INTERVAL: usize = 7;
 
-/// One write of a single key in so many depends on what the key has, as far as the store can.
+/// One in this many single-key writes is conditional, if the store supports conditional writes.
 const SWAP_INTERVAL: usize = 3;
 
-/// The pause of each thread after a call, so that the nodes have CPU time on the same machine.
+/// Each thread pauses for this long after a call, to leave CPU time for nodes on the same machine.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A key, and its new value, or none to delete it.
+/// A key and its new value, or `None` to delete the key.
 pub type Write = (Vec<u8>, Option<Vec<u8>>);
 
-/// The value of a key, or none, with its version.
+/// A key's value, if it has one, and its version.
 pub type Versioned = (Option<Vec<u8>>, i64);
 
 /// A call that failed. A write may have taken effect.
 #[derive(Debug)]
 pub struct CallError {
-    /// Where and why.
+    /// Describes where and why the call failed.
     pub text: String,
-    /// The node was expected to exit: this is no fault of the store.
+    /// True if the node was expected to exit, so that the failure is not a fault of the store.
     pub is_expected: bool,
 }
 
 impl CallError {
-    /// A failure that is a fault of the store.
+    /// Creates a failure that counts as a fault of the store.
     pub fn new(why: impl ToString) -> CallError {
         CallError {
             text: why.to_string(),
@@ -60,22 +60,22 @@ impl CallError {
     }
 }
 
-/// A store that is checked.
+/// The interface to the store that is being checked.
 pub trait KeyValueStore {
-    /// The value of `key`, if there is one.
+    /// Returns the value of `key`, or `None` if it has no value.
     ///
     /// # Errors
     /// The call failed.
     fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError>;
 
-    /// Writes `value` for `key`. Without a value, deletes `key`.
+    /// Sets `key` to `value`, or deletes the key if `value` is `None`.
     ///
     /// # Errors
-    /// The call failed. The write may have taken effect. The store must not be called again for
-    /// the same write: it may then take effect twice.
+    /// The call failed, but the write may have taken effect. An implementation must not retry the write,
+    /// because it could then take effect twice.
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError>;
 
-    /// What `key` has. None if the store has no conditional writes.
+    /// Returns the value and version of `key`, or `None` if the store does not support conditional writes.
     ///
     /// # Errors
     /// The call failed.
@@ -83,7 +83,8 @@ pub trait KeyValueStore {
         Ok(None)
     }
 
-    /// [`put`](KeyValueStore::put) if `key` has that version; 0: if it has no value. Has it?
+    /// Like [`put`](KeyValueStore::put), but only if `key` has `version`, where 0 means that it has no value.
+    /// Returns true if the write was applied.
     ///
     /// # Errors
     /// As for [`put`](KeyValueStore::put).
@@ -93,10 +94,12 @@ pub trait KeyValueStore {
         _value: Option<&[u8]>,
         _version: i64,
     ) -> Result<bool, CallError> {
-        Err(CallError::new("there are no conditional writes"))
+        Err(CallError::new(
+            "this store does not support conditional writes",
+        ))
     }
 
-    /// The values of several keys.
+    /// Returns the values of several keys.
     ///
     /// # Errors
     /// The call failed.
@@ -120,10 +123,10 @@ pub struct Workload {
     threads: Vec<thread::JoinHandle<()>>,
 }
 
-/// What the threads share. A cheap handle.
+/// The state that the threads share. Cloning it is cheap.
 #[derive(Clone)]
 struct Shared {
-    /// The start of every key. It keeps the keys of two workloads apart.
+    /// The prefix of every key, which keeps the keys of two workloads apart.
     name: Arc<str>,
     history: Arc<History>,
     recorder: Arc<Recorder>,
@@ -170,32 +173,32 @@ impl Workload {
         Workload { shared, threads }
     }
 
-    /// The counts so far. Violations are counted some seconds after they happen.
+    /// Returns the counts so far. A violation is counted a few seconds after it happens.
     pub fn report(&self) -> Report {
         self.shared.recorder.report()
     }
 
-    /// As [`Recorder::reset_stalls`].
+    /// See [`Recorder::reset_stalls`].
     pub fn reset_stalls(&self) -> (Duration, Duration) {
         self.shared.recorder.reset_stalls()
     }
 
-    /// The number of keys.
+    /// Returns the number of keys.
     pub fn keys(&self) -> usize {
         self.shared.history.keys()
     }
 
-    /// The key with this number.
+    /// Returns the key with this number.
     pub fn key(&self, number: usize) -> Vec<u8> {
         self.shared.key(number)
     }
 
-    /// How many writes of the key with this number were acknowledged.
+    /// Returns how many writes of the key with this number were acknowledged.
     pub fn acknowledged(&self, number: usize) -> u64 {
         self.shared.history.acknowledged(number)
     }
 
-    /// Reads one key at `store`. A failure counts for nothing, nor does the time.
+    /// Reads one key from `store` and adds the read to the history. It does not count as a failure or a stall.
     ///
     /// # Errors
     /// The call failed.
@@ -217,8 +220,8 @@ impl Workload {
         }
     }
 
-    /// Stops the threads, reads every key once more at each of `stores`, checks what was not
-    /// checked yet, and returns all counts.
+    /// Stops the threads, reads every key once more from each of `stores`, checks the remaining operations,
+    /// and returns the final counts.
     pub fn finish<S: KeyValueStore>(mut self, stores: impl IntoIterator<Item = S>) -> Report {
         self.stop();
         for mut store in stores {
@@ -262,7 +265,7 @@ impl Shared {
         format!("{} {number}", self.name).into_bytes()
     }
 
-    /// The keys of the next call, sorted. None if too many of their operations are unchecked.
+    /// Returns the sorted keys for the next call. Keys with too many unchecked operations are left out.
     fn choose(&self, random: &mut Rng) -> Vec<usize> {
         let count = match random.below(BATCH_INTERVAL) {
             0 => 2 + random.below(MAX_BATCH - 1),
@@ -312,8 +315,8 @@ impl Shared {
         result.is_ok()
     }
 
-    /// Reads a key, and writes or deletes it if it still has that, or if it has no value. Returns
-    /// whether the calls succeeded. None if the store has no conditional writes.
+    /// Makes a conditional write or deletion that expects either the value just read or no value. Returns
+    /// whether the calls succeeded, or `None` if the store does not support conditional writes.
     fn swap(&self, key: usize, random: &mut Rng, store: &mut impl KeyValueStore) -> Option<bool> {
         let name = self.key(key);
         let (started, began) = (self.history.start(key), Instant::now());
@@ -335,7 +338,7 @@ impl Shared {
         let result = store.put_if(&name, to.map(value_of).as_deref(), version);
         self.count(Access::Write, &[key], began, result.as_ref().err());
         let ended = match result {
-            // The value that is in the way has no number yet if its write is in progress.
+            // The conflicting value is unknown here, so the attempt is recorded like a read without a reply.
             Ok(false) => self.history.end_read(&started, None),
             _ => self
                 .history
@@ -367,7 +370,7 @@ impl Shared {
         self.record(key, ended);
     }
 
-    /// Counts a call for keys that has ended.
+    /// Counts a completed call for `keys`.
     fn count(&self, access: Access, keys: &[usize], began: Instant, error: Option<&CallError>) {
         for key in keys {
             match error {

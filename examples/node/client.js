@@ -1,4 +1,4 @@
-// Writes, reads and deletes a key of a store, at any of its nodes. In the clone:
+// Writes, reads and deletes a key through any node of a store. Run these commands in the repository:
 //   npm install --prefix target/node thrift@0.17
 //   thrift -r --gen js:node -out target/node thrift/diststore.thrift
 //   NODE_PATH=target/node:target/node/node_modules node examples/node/client.js localhost 9900
@@ -11,7 +11,7 @@ async function main(host, port) {
     connection.on("error", fail);
     connection.on("timeout", () => fail("the node does not answer"));
     const store = thrift.createClient(Store, connection);
-    await store.write(Buffer.from("b"), Buffer.from("banana")); // Returns when all owners have it.
+    await store.write(Buffer.from("b"), Buffer.from("banana")); // Returns once all replicas have the value.
     console.log((await store.fetch(Buffer.from("b"))).value.toString());
     console.log("deleted:", await store.unset(Buffer.from("b")));
     connection.end();

@@ -1,9 +1,9 @@
-/** Counts the visits of pages. The owner of a page on the ring counts it. */
+/** Counts page visits. Each page is counted by the node that owns its name on the hash ring. */
 include "locator.thrift"
 
 service Visits extends locator.Locator {
-    /** Counts a visit, at any node. Returns how many visits the page had. */
+    /** Counts a visit and returns the total for the page. Any node accepts this call. */
     i64 visit(1: string page),
-    /** The same at the owner of the page. For calls between nodes: it is never forwarded. */
+    /** Counts a visit on this node, without forwarding it. Nodes call this on the owner of the page. */
     i64 count(1: string page),
 }

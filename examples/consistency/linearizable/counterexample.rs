@@ -1,13 +1,14 @@
-//! `Counterexample`: a few operations of a history that have no order.
+//! `Counterexample`: a small set of operations that shows why a history is not linearizable.
 //!
-//! It is found by removing operations as long as the rest has no order. What is removed never
-//! causes the violation: a history with an order keeps it without
+//! It is found by removing operations for as long as the rest still has no valid order. A removal must never
+//! create a violation, so only these steps are used, each of which keeps a linearizable history linearizable:
 //!
-//! * what starts after some time, if what is in progress at that time has no reply,
-//! * a read,
-//! * a write with all that needs its value, and what needs the value of a swap among those,
-//! * a deletion that no read can have seen, because another write came between them,
-//! * the condition of a swap.
+//! * Remove all operations that start after some time, and the replies that arrive after that time.
+//! * Remove a read.
+//! * Remove a write together with all operations that observe its value. If one of them is a swap, also remove
+//!   the operations that observe the swap's value.
+//! * Remove a deletion that no read can have seen, because another write came between them.
+//! * Remove the condition from a swap, which turns it into a plain write.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,37 +17,37 @@ use std::fmt;
 use super::search::Outcome;
 use super::{Before, Kind, Operation};
 
-/// Searches for one counterexample. It is not the smallest one if they do not suffice.
+/// The maximum number of searches for one counterexample. If they run out, the result may not be minimal.
 const MAX_SEARCHES: usize = 1000;
 
-/// States that one of these searches visits.
+/// The maximum number of states that each of these searches visits.
 const MAX_STATES: usize = 50_000;
 
-/// The operations with which the reduction starts. More are added if they have an order.
+/// The number of operations that the reduction first tries to keep. It doubles until they show the violation.
 const FIRST_OPERATIONS: usize = 16;
 
-/// A few operations of a history that have no order.
+/// A small set of operations from a history that have no valid order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counterexample {
-    /// The values that the key may have had before.
+    /// The values that the key may have had before these operations.
     pub before: Vec<Option<u64>>,
-    /// The operations by their start. Without one of them, the others may have an order.
+    /// The operations, sorted by start time. Removing any one of them may make the rest linearizable.
     pub operations: Vec<Operation>,
 }
 
-/// Removes operations from a history that has no order.
+/// Shrinks a history that has no valid order.
 struct Reduction<'a> {
     before: &'a Before,
     operations: Vec<Operation>,
     limit: usize,
     searches: usize,
-    /// It is certain that `operations` have no order.
+    /// True once a search has proved that `operations` have no valid order.
     has_no_order: bool,
 }
 
 impl Counterexample {
-    /// Reduces `part`, which may have no order after `before`: the search did not get beyond
-    /// `time`. `is_certain`: it has none. None if it may have one.
+    /// Shrinks `part` to a counterexample. `time` is the point that the search could not get past, and
+    /// `is_certain` is true if that search proved a violation. Returns `None` if no violation can be proved.
     pub(super) fn find(
         before: &Before,
         part: &[Operation],
@@ -85,7 +86,7 @@ impl Counterexample {
 }
 
 impl Reduction<'_> {
-    /// Keeps only the last operations that ended before `time`, and those that belong to them.
+    /// Keeps only the last operations that ended by `time`, together with the other operations in their groups.
     fn narrow(&mut self, time: u64) {
         let all = 0..self.operations.len();
         let end = |index: &usize| self.operations[*index].end.filter(|end| *end <= time);
@@ -103,7 +104,7 @@ impl Reduction<'_> {
         }
     }
 
-    /// Removes what starts after `time`, and the replies after it.
+    /// Removes the operations that start after `time`, and the replies that arrive after it.
     fn cut_at(&mut self, time: u64) {
         let mut operations = self.operations.clone();
         for operation in &mut operations {
@@ -113,8 +114,8 @@ impl Reduction<'_> {
         self.replace(operations);
     }
 
-    /// Removes as many of `groups` as possible: first many at once, at last each alone. A group
-    /// is given by the indexes of its operations.
+    /// Removes as many groups as possible, first in large chunks and finally one at a time. Each group is a
+    /// list of operation indexes.
     fn remove_all(&mut self, groups: impl Fn(&Self) -> Vec<Vec<usize>>) {
         let mut size = groups(self).len().div_ceil(2);
         while size > 0 {
@@ -138,13 +139,13 @@ impl Reduction<'_> {
         }
     }
 
-    /// How many operations and conditions there are.
+    /// Returns the number of operations plus the number of conditions.
     fn size(&self) -> usize {
         let is_swap = |operation: &&Operation| matches!(operation.kind, Kind::Swap { .. });
         self.operations.len() + self.operations.iter().filter(is_swap).count()
     }
 
-    /// Makes plain writes and deletions of as many swaps as possible.
+    /// Turns as many swaps as possible into plain writes and deletions.
     fn drop_conditions(&mut self) {
         for index in 0..self.operations.len() {
             let Kind::Swap { to, .. } = self.operations[index].kind else {
@@ -158,7 +159,8 @@ impl Reduction<'_> {
         }
     }
 
-    /// Each write with all that needs its value, each read of no value and each deletion.
+    /// Groups the operations that must be removed together. A write is grouped with all operations that
+    /// observe its value. Each deletion, and each read that found no value, is a group of its own.
     fn groups(&self) -> Vec<Vec<usize>> {
         let mut of_value: BTreeMap<u64, usize> = BTreeMap::new();
         let mut groups: Vec<Vec<usize>> = Vec::new();
@@ -187,15 +189,15 @@ impl Reduction<'_> {
         groups
     }
 
-    /// Each read.
+    /// Returns one group for each read.
     fn reads(&self) -> Vec<Vec<usize>> {
         let all = 0..self.operations.len();
         let reads = all.filter(|index| is_read(&self.operations[*index]));
         reads.map(|index| vec![index]).collect()
     }
 
-    /// Removes groups if the rest has no order. A group stays with a deletion that a read may have
-    /// seen.
+    /// Removes `groups` if the rest still has no valid order. A group is kept if it contains a deletion that a
+    /// read may have seen.
     fn remove(&mut self, groups: &[Vec<usize>]) {
         let all = || self.operations.iter().enumerate();
         let is_deletion = |index: &usize| {
@@ -214,7 +216,7 @@ impl Reduction<'_> {
         });
         let misses: Vec<(usize, Operation)> = misses.map(|(index, miss)| (index, *miss)).collect();
         for group in deletions {
-            // A deletion that was removed hides no other one.
+            // A deletion that has already been removed cannot hide another deletion from a read.
             let hides = |index: &usize| !is_deletion(index) || !is_removed[*index];
             let writes = all().filter(|(index, operation)| !is_read(operation) && hides(index));
             let writes: Vec<&Operation> = writes.map(|(_, operation)| operation).collect();
@@ -244,8 +246,7 @@ impl Reduction<'_> {
         }
     }
 
-    /// Adds the operations of earlier parts that have no reply, as far as a read may have seen
-    /// them.
+    /// Adds the unanswered operations from earlier parts that a read may have seen.
     fn add_earlier(&mut self) {
         let unknown = |start: u64, kind| Operation {
             start,
@@ -274,7 +275,7 @@ impl Reduction<'_> {
         self.operations.sort_by_key(|operation| operation.start);
     }
 
-    /// Continues with `operations` if they have no order.
+    /// Adopts `operations` as the new, smaller history if they have no valid order.
     fn replace(&mut self, operations: Vec<Operation>) {
         self.searches += 1;
         let outcome = self.before.search(&operations).run(self.limit);
@@ -317,7 +318,7 @@ fn is_read(operation: &Operation) -> bool {
     matches!(operation.kind, Kind::Read(_))
 }
 
-/// Did `one` end before `other` started?
+/// Returns true if `one` ended before `other` started.
 fn is_before(one: &Operation, other: &Operation) -> bool {
     one.end.is_some_and(|end| end < other.start)
 }

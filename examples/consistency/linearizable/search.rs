@@ -1,57 +1,56 @@
-//! `Search`: looks for an order of the operations of one part of a history.
+//! `Search`: looks for a valid order of the operations in one part of a history.
 //!
-//! A [`State`] stands for all orders of the same operations that end in the same value. Those
-//! operations are not listed: `pending` has the ones that could come next, and they determine
-//! the rest. An operation could come next if it starts before all others that are not in the
-//! order yet have ended.
+//! A [`State`] represents all orders that contain the same operations and end with the same value. It does not
+//! list those operations. Instead, it lists the candidates for the next position (`pending`), which determine
+//! the rest. An operation is a candidate if it starts before every other unordered operation has ended.
 //!
-//! Which one comes next is tried out, except where one choice is as good as any other:
+//! The search tries each candidate in turn, except where one choice is at least as good as any other:
 //!
-//! * A read of the current value comes next at once: it changes nothing.
-//! * A write whose value is read comes directly before its first read: when that read could come
-//!   next too, or when the write is the first one to end. After the next write its value never
-//!   returns, so the order continues only if all reads of the value are in it.
-//! * A write that nobody reads comes directly before another write that hides it, as soon as
-//!   there is one, or when it is the first one to end. Or it is the last write of the part, and
-//!   later parts may read it.
-//! * A swap hides no write, because it needs the value before it. If the current value is needed by a
-//!   swap, that comes next: the value never returns. A swap of no value comes directly before its
-//!   first reader too, and of several that nobody reads the one that ends first is used first.
-//! * Of several deletions the one that ends first is used first, and one without a reply last.
+//! * A read of the current value is placed immediately, because it changes nothing.
+//! * A write whose value is read is placed directly before its first read. This happens when that read is a
+//!   candidate too, or when the write is the first candidate to end. The value never returns after the next
+//!   write, so the order can continue only once all reads of the value are placed.
+//! * A write that is never read is placed directly before another write that hides it, as soon as there is
+//!   such a write, or else when it is the first candidate to end. It may also be placed as the last write of
+//!   the part, where later parts can read it.
+//! * A swap cannot hide a write, because it observes the previous value. A swap that needs the current value is
+//!   placed next, because that value never returns. A swap that expects no value is placed directly before its
+//!   first reader. Among several such swaps that are never read, the first to end is placed first.
+//! * Among several deletions, the first to end is placed first, and deletions without a reply are placed last.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{Before, Kind, Operation};
 
-/// The states that are always visited after an order was found.
+/// The number of additional states that the search may always visit after it has found an order.
 const MIN_LIMIT: usize = 5000;
 
-/// What a search has found.
+/// The result of a search.
 #[derive(Debug)]
 pub enum Outcome {
-    /// There is an order. The possible values at its end, as in [`Before`].
+    /// A valid order exists. `values` holds the possible final values, in the same form as in [`Before`].
     Ordered {
         values: BTreeMap<Option<u64>, usize>,
     },
-    /// There is none. In every order, an operation that ended at this time or earlier is missing.
+    /// No valid order exists. Every attempt fails to place some operation that ended at or before `time`.
     Stuck { time: u64 },
-    /// The limit was reached. No order has all operations that ended at this time or earlier yet.
+    /// The limit was reached before any order contained all operations that ended at or before `time`.
     Undecided { time: u64 },
 }
 
 /// The operations of a part, prepared for a search.
 pub struct Search {
     before: Before,
-    /// The operations with a reply, by their start.
+    /// The operations that have certainly taken effect, sorted by start time.
     operations: Vec<Known>,
-    /// The index of the write of each value.
+    /// Maps each value to the index of the operation that wrote it.
     writes: HashMap<u64, usize>,
-    /// The index of the last operation that needs each value.
+    /// Maps each value to the index of the last operation that observed it.
     last_reads: HashMap<u64, usize>,
 }
 
-/// An operation with a reply.
+/// An operation that has certainly taken effect, and therefore has an end time.
 struct Known {
     start: u64,
     end: u64,
@@ -59,43 +58,44 @@ struct Known {
     readers: Readers,
 }
 
-/// Who may read what an operation writes.
+/// Which reads may observe the value that an operation writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Readers {
-    /// Reads of the part.
+    /// Reads in this part.
     Here,
-    /// Only reads of later parts: it may be the last write of this one.
+    /// Only reads in later parts, because the operation may be the last write of this part.
     Later,
-    /// Nobody.
+    /// No read at all.
     None,
 }
 
-/// All orders of the same operations that end in the same value.
+/// Represents all orders that contain the same operations and end with the same value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State {
-    /// The operations that could come next: indexes, sorted.
+    /// The sorted indexes of the candidates for the next position.
     pending: Vec<usize>,
-    /// The index of the first operation that starts later.
+    /// The index of the first operation that starts too late to be a candidate.
     next: usize,
     value: Option<u64>,
     /// How many of the deletions without a reply have taken effect.
     deletes: usize,
 }
 
-/// A write or deletion that comes next.
+/// A choice of the write or deletion to place next.
 #[derive(Clone, Copy)]
 struct Step {
-    /// Its index. None if it has no reply.
+    /// The index of the operation, or `None` if it has no reply.
     operation: Option<usize>,
     value: Option<u64>,
-    /// As in [`State`], after it.
+    /// The value of `State::deletes` after this step.
     deletes: usize,
-    /// It must be the last write of the part.
+    /// True if the step is allowed only as the last write of the part.
     is_last: bool,
 }
 
 impl Search {
-    /// The search for an order of `part`. `before` has the part's operations without a reply.
+    /// Prepares the search for an order of `part`. `before` must already include the part's unanswered
+    /// operations.
     pub fn new(before: Before, part: &[Operation]) -> Search {
         let certain = before.certain(part);
         let known = certain.iter().filter_map(|operation| {
@@ -129,8 +129,8 @@ impl Search {
         }
     }
 
-    /// Visits at most `limit` states until there is an order, and then about as many again, to
-    /// find out with which values one can end. Values that it does not get to are possible ones.
+    /// Visits at most `limit` states to find a valid order. It then visits about as many states again, to find
+    /// all possible final values. If that second phase runs out, every plausible final value counts as possible.
     pub fn run(&self, limit: usize) -> Outcome {
         let mut values = BTreeMap::new();
         let last_values = self.last_values();
@@ -170,7 +170,7 @@ impl Search {
         Outcome::Ordered { values }
     }
 
-    /// The part has an order, and all of `values` may be the last one.
+    /// Returns the outcome for a part that has a valid order and may end with any of `values`.
     fn ordered(&self, values: BTreeSet<Option<u64>>) -> Outcome {
         let deletes = self.before.values.values().min().copied();
         let values = values.into_iter();
@@ -180,7 +180,7 @@ impl Search {
         }
     }
 
-    /// The values that may be the last one, by the times of the operations.
+    /// Returns the values that the part could end with, judging only by the times of its operations.
     fn last_values(&self) -> BTreeSet<Option<u64>> {
         let changes = self.operations.iter();
         let changes = changes.filter(|operation| !matches!(operation.kind, Kind::Read(_)));
@@ -202,10 +202,10 @@ impl Search {
         values
     }
 
-    /// Adds the states after the next write or deletion to `open`, if they were not found before.
+    /// Adds to `open` each state that follows from one more write or deletion, unless it was found before.
     fn add_successors(&self, state: &State, found: &mut HashSet<State>, open: &mut Vec<State>) {
         let mut steps = self.steps(state);
-        // The one that must come first is visited first: it is added last.
+        // `open` is a stack, so the most urgent step is pushed last in order to be visited first.
         steps.sort_by_key(|step| Reverse(self.deadline(state, step)));
         for step in steps {
             let mut add = |hidden: State| {
@@ -223,7 +223,8 @@ impl Search {
         }
     }
 
-    /// The writes and deletions that may come next and are not hidden by the one after them.
+    /// Returns the writes and deletions to try next. Writes that the next write would hide are handled in
+    /// `hide_unread` instead.
     fn steps(&self, state: &State) -> Vec<Step> {
         let is_read_later = |value: &u64| {
             let last = self.last_reads.get(value);
@@ -250,7 +251,7 @@ impl Search {
         let swap = |index: usize| step(Some(index), self.operations[index].kind.value());
         match swaps[..] {
             [only] if state.value.is_some() => return vec![swap(only)],
-            // After one of them, the value that the others need never returns.
+            // Only one of these swaps can succeed, because the value that they all need never returns.
             [_, _, ..] if state.value.is_some() => return Vec::new(),
             _ => (),
         }
@@ -329,7 +330,7 @@ impl Search {
         steps
     }
 
-    /// The first end of the operations that `step` lets come next.
+    /// Returns the earliest end time among the operation of `step` and the candidates that observe its value.
     fn deadline(&self, state: &State, step: &Step) -> Option<u64> {
         let next = state.pending.iter().filter(|index| {
             let needs = self.operations[**index].kind.needs();
@@ -338,8 +339,8 @@ impl Search {
         next.map(|index| self.operations[*index].end).min()
     }
 
-    /// Lets all writes and deletions that nobody reads come next, before `step` hides them. But
-    /// not `kept`. Returns those that may be the last of the part, too.
+    /// Places all unread writes and deletions except `kept` directly before `step`, which hides them. Also
+    /// returns those of them that could instead be the last write of the part.
     fn hide_unread(
         &self,
         mut state: State,
@@ -370,7 +371,7 @@ impl Search {
         }
     }
 
-    /// Lets all reads of the current value come next.
+    /// Places every candidate that reads the current value.
     fn with_reads(&self, mut state: State) -> State {
         let current = Kind::Read(state.value);
         loop {
@@ -385,7 +386,7 @@ impl Search {
         }
     }
 
-    /// Adds the operations that could come next.
+    /// Adds the operations that have become candidates to `state.pending`.
     fn add_pending(&self, state: &mut State) {
         let mut first_end = self.first_end(state);
         while let Some(operation) = self.operations.get(state.next) {
@@ -398,7 +399,7 @@ impl Search {
         }
     }
 
-    /// The first end of an operation that is not in the order yet.
+    /// Returns the earliest end time among the operations that are not placed yet.
     fn first_end(&self, state: &State) -> Option<u64> {
         let ends = state
             .pending
@@ -408,7 +409,7 @@ impl Search {
     }
 }
 
-/// The state after `step`.
+/// Returns the state after `step`.
 fn apply(mut state: State, step: Step) -> State {
     state.pending.retain(|index| step.operation != Some(*index));
     State {
@@ -418,7 +419,7 @@ fn apply(mut state: State, step: Step) -> State {
     }
 }
 
-/// Finds out which writes and deletions nobody reads.
+/// Determines, for each write and deletion, which reads may observe it.
 fn mark_readers(operations: &mut [Known], last_reads: &HashMap<u64, usize>) {
     let mut last_start = None;
     let mut last_miss = None;

@@ -1,8 +1,8 @@
-//! The interface of the service `visits`, for its node and its clients.
+//! The interface of the `visits` service, shared by its node and its clients.
 //!
-//! `thrift -I THRIFTY_P2P/thrift -out src/gen --gen rs visits.thrift` generates the stubs.
+//! To regenerate the stubs, run `thrift -I THRIFTY_P2P/thrift -out src/gen --gen rs visits.thrift`.
 
-// Generated code expects what its interface includes at the root of the crate.
+// The generated code expects each included Thrift file to be a module at the crate root.
 pub use thrifty_p2p::locator;
 
 #[path = "gen/visits.rs"]

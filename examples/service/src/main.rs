@@ -1,7 +1,7 @@
-//! A node of the service `visits`: a service of one's own on a thrifty-p2p network.
+//! A node of the `visits` service, which shows how to build your own service on a thrifty-p2p cluster.
 //!
-//! Each page is counted at one node, the owner of its name on the ring. Counts are in memory:
-//! they are lost with their node, and start again when a page gets another owner.
+//! Each page is counted by the node that owns its name on the hash ring. The counts are kept in memory, so
+//! they are lost when their node exits, and a count restarts from zero when its page gets a new owner.
 
 use std::collections::HashMap;
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ use thrifty_p2p::node::Node;
 use visits::visits::{TVisitsSyncClient, VisitsSyncClient};
 use visits::visits::{VisitsSyncHandler, VisitsSyncProcessor};
 
-/// What a node needs to serve. The library clones it: clones share the counts.
+/// The state of one node. The library clones the handler, and all clones share the same counts.
 #[derive(Clone)]
 struct Handler {
     node: Node,
@@ -60,9 +60,10 @@ impl VisitsSyncHandler for Handler {
 }
 
 fn main() -> ExitCode {
-    // Options, log, signals, joining, serving, leaving and the exit status.
+    // `run_service` parses the options, sets up logging and signals, joins the cluster, serves calls, leaves
+    // the cluster, and returns the exit status.
     cli::run_service(
-        "Counts the visits of pages, each page at one node",
+        "Counts page visits. Each page is counted by the node that owns it",
         "visits.Visits",
         |node| Handler {
             node,

@@ -1,7 +1,7 @@
-//! A client of the service `visits`: counts a visit of a page and prints how many there were.
+//! A client for the `visits` service. It counts one visit to a page and prints the page's total.
 //!
-//! Ends with 0, with 2 if the usage is wrong, and otherwise as the programs of thrifty-p2p: with 3
-//! if there is no node, with 4 if the call failed.
+//! It uses the same exit statuses as the thrifty-p2p commands: 0 on success, 2 for invalid usage, 3 if no node
+//! can be reached, and 4 if the call failed.
 
 use std::process::ExitCode;
 

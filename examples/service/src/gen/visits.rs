@@ -32,9 +32,9 @@ use crate::locator;
 //
 
 pub trait TVisitsSyncClient : locator::TLocatorSyncClient {
-  /// Counts a visit, at any node. Returns how many visits the page had.
+  /// Counts a visit and returns the total for the page. Any node accepts this call.
   fn visit(&mut self, page: String) -> thrift::Result<i64>;
-  /// The same at the owner of the page. For calls between nodes: it is never forwarded.
+  /// Counts a visit on this node, without forwarding it. Nodes call this on the owner of the page.
   fn count(&mut self, page: String) -> thrift::Result<i64>;
 }
 
@@ -125,9 +125,9 @@ impl <C: TThriftClient + TVisitsSyncClientMarker + locator::TLocatorSyncClientMa
 //
 
 pub trait VisitsSyncHandler : locator::LocatorSyncHandler {
-  /// Counts a visit, at any node. Returns how many visits the page had.
+  /// Counts a visit and returns the total for the page. Any node accepts this call.
   fn handle_visit(&self, page: String) -> thrift::Result<i64>;
-  /// The same at the owner of the page. For calls between nodes: it is never forwarded.
+  /// Counts a visit on this node, without forwarding it. Nodes call this on the owner of the page.
   fn handle_count(&self, page: String) -> thrift::Result<i64>;
 }
 
