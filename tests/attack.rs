@@ -248,7 +248,7 @@ fn each_limit_can_be_set_and_what_it_closes_is_counted_and_shown() {
     };
     // The node may close the connection before everything is sent.
     let _ = large.write_all(&message("write", &[field(1), field(2), vec![0]].concat()));
-    node.wait_for("closed the connection of");
+    node.wait_for("closed the connection from");
     let client = StoreClient::new(node.location.clone());
     let refused = client.put(b"a key too long", b"").unwrap_err().to_string();
     assert!(refused.contains("at most 10 are accepted"), "{refused}");
@@ -277,7 +277,7 @@ fn too_many_connections_from_one_address_close_none_of_another_address() {
         server_stats(&node).evicted_by_address == Some(80)
     });
     get_once(&mut other);
-    node.wait_for("20 from that address are open");
+    node.wait_for("the limit of 20 connections per address was reached");
     drop(idle);
 }
 

@@ -42,7 +42,7 @@ fn sigterm_and_sighup_end_a_node_gracefully() {
         let mut node = NodeProcess::start_bootstrap("location");
         node.signal(signal);
         assert!(node.wait().success());
-        assert!(node.says("leaving the network") && node.says("done."));
+        assert!(node.says("leaving the cluster; repeat") && node.says("done."));
     }
 }
 
@@ -56,7 +56,11 @@ fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
     node.signal("HUP");
     std::thread::sleep(Duration::from_millis(500));
     assert!(run("locationstatus", &["-h", node.at()]).status.success());
-    assert!(!node.says("leaving the network"), "{:?}", node.lines());
+    assert!(
+        !node.says("leaving the cluster; repeat"),
+        "{:?}",
+        node.lines()
+    );
     assert!(node.interrupt().success());
 }
 

@@ -139,9 +139,19 @@ impl StoreClient {
         self.or_legacy(
             || self.write(key, Some(value.into()), None).map(drop),
             || {
-                self.call(|client| client.put(key.to_vec(), value.to_vec()))?;
-                let confirmed = self.wait_for(key, value);
-                confirmed.map_err(|error| error.after_unanswered_attempt(self.node()))
+                // The put of a legacy node has no reply. Once it has been sent, any later error leaves its
+                // outcome unknown.
+                let was_sent = Cell::new(false);
+                let sent = self.call(|client| {
+                    was_sent.set(true);
+                    client.put(key.to_vec(), value.to_vec())
+                });
+                match sent.and_then(|()| self.wait_for(key, value)) {
+                    Err(error) if was_sent.get() => {
+                        Err(error.after_unanswered_attempt(self.node()))
+                    }
+                    result => result,
+                }
             },
         )
     }

@@ -25,7 +25,7 @@ use thrift::protocol::verify_expected_service_call;
 use thrift::protocol::verify_required_field_exists;
 use thrift::server::TProcessor;
 
-/// The state of a member. At an equal incarnation a later value supersedes an earlier one.
+/// The state of a member. If two records have the same incarnation, the higher status wins.
 #[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Status(pub i32);
 
@@ -83,28 +83,28 @@ impl From<&Status> for i32 {
   }
 }
 
-/// What has happened to a member, as the callee of `events` has seen it.
+/// The kinds of membership events that `events` returns, as seen by the node that was called.
 #[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct EventKind(pub i32);
 
 impl EventKind {
-  /// It was added to the ring.
+  /// The member was added to the ring.
   pub const JOINED: EventKind = EventKind(0);
-  /// It announced that it leaves, and is off the ring.
+  /// The member announced that it is leaving, and was removed from the ring.
   pub const LEFT: EventKind = EventKind(1);
-  /// It does not reply, and has time to refute.
+  /// The member does not reply. It will be declared down unless it refutes the suspicion in time.
   pub const SUSPECTED: EventKind = EventKind(2);
-  /// It has refuted a suspicion.
+  /// The member has refuted a suspicion by showing that it is alive.
   pub const REFUTED: EventKind = EventKind(3);
-  /// It could not be reached, and is off the ring.
+  /// The member could not be reached, and was removed from the ring.
   pub const DOWN: EventKind = EventKind(4);
-  /// Its process has restarted, or has returned after it was declared down.
+  /// The member's process has restarted, or has returned after being declared down.
   pub const RESTARTED: EventKind = EventKind(5);
-  /// It has other tags than the process there before it.
+  /// The member's tags differ from the tags of the previous process at the same location.
   pub const TAGS_CHANGED: EventKind = EventKind(6);
-  /// Keys have other owners: see `moved`.
+  /// Some keys have a new owner. The field `moved` says how many.
   pub const RING_CHANGED: EventKind = EventKind(7);
-  /// Something else that the callee has logged about members: see `text`.
+  /// Any other membership message that the node has logged. The field `text` has the message.
   pub const NOTICE: EventKind = EventKind(8);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::JOINED,
@@ -165,16 +165,16 @@ impl From<&EventKind> for i32 {
   }
 }
 
-/// Where a node has its time from. A node takes the time of a peer with a later source.
+/// Where a node got its time from. A node adopts the time of a peer whose source has a higher value.
 #[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct TimeSource(pub i32);
 
 impl TimeSource {
-  /// The wall clock of its host: it has not joined yet.
+  /// The wall clock of the node's host. The node has not joined a cluster yet.
   pub const HOST: TimeSource = TimeSource(0);
-  /// What nodes have saved, and their wall clocks: the network is starting again.
+  /// An estimate from saved times and wall clocks, used while a whole cluster restarts from disk.
   pub const DISK: TimeSource = TimeSource(1);
-  /// The running network.
+  /// The time of the running cluster.
   pub const NETWORK: TimeSource = TimeSource(2);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::HOST,
@@ -227,7 +227,7 @@ impl From<&TimeSource> for i32 {
 // Location
 //
 
-/// Where a node is reached. The port's 16 bits are those of an unsigned number.
+/// The address and port of a node. Read the 16 bits of `port` as an unsigned number.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Location {
   pub address: Option<String>,
@@ -307,23 +307,27 @@ impl Default for Location {
 // Member
 //
 
-/// One node's record of one location. Records merge by the larger (incarnation, status).
+/// What one node knows about one member. When two records of the same location are merged, the
+/// record with the larger (incarnation, status) wins.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Member {
   pub location: Option<Location>,
-  /// Raised by the member itself, when it starts and when it refutes a suspicion.
+  /// The version of the record. The member raises it when it starts and when it refutes a
+  /// suspicion.
   pub incarnation: Option<i64>,
   pub status: Option<Status>,
-  /// The incarnation with which the process became a member. Changed by a restart and by a
-  /// return after being declared down, not by refuting a suspicion. 0 for a legacy node.
+  /// The incarnation with which the process became a member. It changes when the process restarts
+  /// or returns after being declared down, but not when it refutes a suspicion. It is 0 for a
+  /// legacy node.
   pub generation: Option<i64>,
-  /// What its operator says about it, such as its `zone`: at most 4 KiB in all. Set by the member
-  /// itself, and the same for all its life. A legacy node has none.
+  /// Labels that the operator gave the member, such as its `zone`, at most 4 KiB in total. The
+  /// member sets its own tags, and they do not change while it runs. A legacy node has no tags.
   pub tags: Option<BTreeMap<String, String>>,
-  /// In how many milliseconds the sender forgets a member that is gone. Who learns of it here
-  /// forgets it at the same time.
+  /// For a member that is down or has left: the milliseconds until the sender deletes this record.
+  /// A receiver that did not have the record yet deletes it at the same time.
   pub forget_in: Option<i64>,
-  /// It is DOWN, and its process is known to have ended. Otherwise it may be running.
+  /// True if the member is DOWN and its process is known to have exited. Otherwise a DOWN member
+  /// may still be running.
   pub has_ended: Option<bool>,
 }
 
@@ -477,23 +481,25 @@ impl Default for Member {
 // Gossip
 //
 
-/// The state that one node sends another about the members of its network.
+/// The membership information that one node sends to another.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Gossip {
   pub sender: Option<Location>,
-  /// The service type, a slash and the network's id. A node that joins has no slash and no id yet,
-  /// and takes those of its peer. Networks of different names do not merge.
+  /// The cluster name: the service type, a slash and the cluster id. A node that is still joining
+  /// may send only the service type, and then adopts the id of its peer. Clusters with different
+  /// names do not merge.
   pub network: Option<String>,
-  /// A sum over all live records, independent of their order: equal digests, equal rings.
+  /// The sum of the hashes of all live members' records. Nodes with equal digests have equal rings.
   pub membership_digest: Option<i64>,
-  /// Recent changes, corrections, or every record of the sender.
+  /// Recent changes, corrections to the receiver's records, or all records of the sender.
   pub members: Option<Vec<Member>>,
-  /// In a request: `members` is everything the sender knows; reply with the rest.
+  /// True in a request if `members` holds all records of the sender. The reply then holds the
+  /// records that the sender lacks.
   pub full: Option<bool>,
-  /// In a reply: the request changed the sender's table.
+  /// True in a reply if the request changed the member table of the replying node.
   pub learned: Option<bool>,
-  /// In the reply to `members`: the peer through which the sender is joining. It has not joined
-  /// yet, and nobody joins through it.
+  /// Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
+  /// through which the sender is trying to join. Other nodes do not join through such a sender.
   pub joins: Option<Location>,
 }
 
@@ -645,20 +651,21 @@ impl Default for Gossip {
 // Event
 //
 
-/// An event.
+/// A membership event.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Event {
-  /// One more than that of the event before. Numbers of other nodes and processes differ.
+  /// The sequence number, which grows by one with each event. Numbers from different nodes or
+  /// processes cannot be compared.
   pub sequence: Option<i64>,
-  /// When the callee logged it, in milliseconds since 1970.
+  /// The time at which the node logged the event, in milliseconds since 1970.
   pub at: Option<i64>,
   pub kind: Option<EventKind>,
   pub location: Option<Location>,
-  /// Of a member that was added or removed, or has restarted, its tags.
+  /// The member's tags, if the member was added or removed, has restarted, or has new tags.
   pub tags: Option<BTreeMap<String, String>>,
-  /// The share of all keys that have another owner, from 0 to 1.
+  /// For RING_CHANGED: the fraction of all keys that have a new owner, from 0 to 1.
   pub moved: Option<OrderedFloat<f64>>,
-  /// The line of the callee's log.
+  /// The event as a line of the node's log.
   pub text: Option<String>,
 }
 
@@ -812,13 +819,13 @@ impl Default for Event {
 // Events
 //
 
-/// The events after a number.
+/// The reply to `events`.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Events {
   pub events: Option<Vec<Event>>,
-  /// The number of the last event: what to ask for next.
+  /// The sequence number of the latest event. Pass it as `after` in the next call.
   pub last: Option<i64>,
-  /// Some are missing: ask for the `members`.
+  /// True if some of the requested events are not available. Call `members` for the current state.
   pub is_gap: Option<bool>,
 }
 
@@ -921,15 +928,15 @@ impl Default for Events {
 /// The clocks of a node, in milliseconds since 1970.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct NetworkTime {
-  /// As in `Gossip`.
+  /// The cluster name, as in `Gossip`.
   pub network: Option<String>,
   pub source: Option<TimeSource>,
-  /// The time of incarnations and versions. It began as the first node's date, and ignores steps
-  /// of wall clocks.
+  /// The cluster time, on which incarnations and versions are based. It started as the wall-clock
+  /// time of the first node, and is not affected when a wall clock is set forward or back.
   pub time: Option<i64>,
-  /// With the source DISK: a time that some node has seen pass.
+  /// If the source is DISK: a lower bound for the cluster time, which some node has already seen.
   pub earliest: Option<i64>,
-  /// The wall clock of its host.
+  /// The wall-clock time of the node's host.
   pub date: Option<i64>,
 }
 
@@ -1048,7 +1055,7 @@ impl Default for NetworkTime {
 pub trait TBaseSyncClient {
   fn ping(&mut self) -> thrift::Result<()>;
   fn service_type(&mut self) -> thrift::Result<String>;
-  /// The service's type and those that it extends, base first.
+  /// Returns the type of the service and the types that it extends, with the base type first.
   fn service_types(&mut self) -> thrift::Result<Vec<String>>;
   fn debug(&mut self) -> thrift::Result<()>;
   fn die(&mut self) -> thrift::Result<()>;
@@ -1196,7 +1203,7 @@ impl <C: TThriftClient + TBaseSyncClientMarker> TBaseSyncClient for C {
 pub trait BaseSyncHandler {
   fn handle_ping(&self) -> thrift::Result<()>;
   fn handle_service_type(&self) -> thrift::Result<String>;
-  /// The service's type and those that it extends, base first.
+  /// Returns the type of the service and the types that it extends, with the base type first.
   fn handle_service_types(&self) -> thrift::Result<Vec<String>>;
   fn handle_debug(&self) -> thrift::Result<()>;
   fn handle_die(&self) -> thrift::Result<()>;
@@ -1791,25 +1798,32 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   fn remove(&mut self, location: Location, authorities: Vec<Location>) -> thrift::Result<()>;
   fn add(&mut self, location: Location, authorities: Vec<Location>) -> thrift::Result<()>;
   fn get_all(&mut self) -> thrift::Result<Vec<Location>>;
-  /// The key's bytes are hashed as they are; on the wire `binary` is the original's `string`.
+  /// Returns the owner of a key. The bytes of the key are hashed unchanged. The original interface
+  /// declares the key as `string`, which is the same as `binary` on the wire.
   fn get_node(&mut self, key: Vec<u8>) -> thrift::Result<Location>;
-  /// Heartbeat, gossip and anti-entropy in one: the reply holds corrections, changes and the callee's digest.
+  /// Exchanges membership records. This one call serves as heartbeat, gossip and anti-entropy. The
+  /// reply holds corrections to the caller's records, recent changes, and the node's digest.
   fn exchange(&mut self, gossip: Gossip) -> thrift::Result<Gossip>;
-  /// Every record of the callee, which learns nothing. For programs that show the network.
+  /// Returns all member records of the node without changing them. Meant for status tools.
   fn members(&mut self) -> thrift::Result<Gossip>;
-  /// Does the callee reach that location now? An indirect probe before a member is suspected.
+  /// Returns true if the node can reach `location` right now. A caller uses this as an indirect
+  /// probe before it suspects a member.
   fn ping_req(&mut self, location: Location) -> thrift::Result<bool>;
-  /// Makes the connection one to that member, of which the callee copies all bytes in both
-  /// directions, for a caller whose own link to the member is cut. After `false` it stays what it
-  /// was: the callee does not know the member, cannot reach it, or (without TLS) is on its host.
+  /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
+  /// that member directly. After returning true, the node relays all bytes in both directions.
+  /// Returns false, and leaves the connection as it was, if the node does not know the member, cannot
+  /// reach it, or (without TLS) runs on the same host as the member.
   fn tunnel(&mut self, location: Location) -> thrift::Result<bool>;
-  /// An operator declares a member gone that is down, and does not reply that its process has
-  /// ended: it never returns with what it held. False if the callee knows no such member.
+  /// Lets an operator declare that a down member is gone for good, when there is no proof that its
+  /// process has exited. The operator promises that the member will never return with its data.
+  /// Returns false if the node knows no such member.
   fn declare_gone(&mut self, location: Location) -> thrift::Result<bool>;
-  /// The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
-  /// there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
+  /// Returns the events whose sequence numbers are greater than `after`. A node keeps its latest
+  /// 1,000 events. Pass 0 to get all of them, or a negative number to get only `last`. If there is no
+  /// new event, the call waits for up to `timeout_ms`, but at most 30 s. It fails if 256 callers are
+  /// already waiting.
   fn events(&mut self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
-  /// The callee's clocks. Nodes of earlier releases do not know the method.
+  /// Returns the node's clocks. Nodes of earlier releases may not know this method.
   fn network_time(&mut self) -> thrift::Result<NetworkTime>;
 }
 
@@ -2134,25 +2148,32 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   fn handle_remove(&self, location: Location, authorities: Vec<Location>) -> thrift::Result<()>;
   fn handle_add(&self, location: Location, authorities: Vec<Location>) -> thrift::Result<()>;
   fn handle_get_all(&self) -> thrift::Result<Vec<Location>>;
-  /// The key's bytes are hashed as they are; on the wire `binary` is the original's `string`.
+  /// Returns the owner of a key. The bytes of the key are hashed unchanged. The original interface
+  /// declares the key as `string`, which is the same as `binary` on the wire.
   fn handle_get_node(&self, key: Vec<u8>) -> thrift::Result<Location>;
-  /// Heartbeat, gossip and anti-entropy in one: the reply holds corrections, changes and the callee's digest.
+  /// Exchanges membership records. This one call serves as heartbeat, gossip and anti-entropy. The
+  /// reply holds corrections to the caller's records, recent changes, and the node's digest.
   fn handle_exchange(&self, gossip: Gossip) -> thrift::Result<Gossip>;
-  /// Every record of the callee, which learns nothing. For programs that show the network.
+  /// Returns all member records of the node without changing them. Meant for status tools.
   fn handle_members(&self) -> thrift::Result<Gossip>;
-  /// Does the callee reach that location now? An indirect probe before a member is suspected.
+  /// Returns true if the node can reach `location` right now. A caller uses this as an indirect
+  /// probe before it suspects a member.
   fn handle_ping_req(&self, location: Location) -> thrift::Result<bool>;
-  /// Makes the connection one to that member, of which the callee copies all bytes in both
-  /// directions, for a caller whose own link to the member is cut. After `false` it stays what it
-  /// was: the callee does not know the member, cannot reach it, or (without TLS) is on its host.
+  /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
+  /// that member directly. After returning true, the node relays all bytes in both directions.
+  /// Returns false, and leaves the connection as it was, if the node does not know the member, cannot
+  /// reach it, or (without TLS) runs on the same host as the member.
   fn handle_tunnel(&self, location: Location) -> thrift::Result<bool>;
-  /// An operator declares a member gone that is down, and does not reply that its process has
-  /// ended: it never returns with what it held. False if the callee knows no such member.
+  /// Lets an operator declare that a down member is gone for good, when there is no proof that its
+  /// process has exited. The operator promises that the member will never return with its data.
+  /// Returns false if the node knows no such member.
   fn handle_declare_gone(&self, location: Location) -> thrift::Result<bool>;
-  /// The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
-  /// there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
+  /// Returns the events whose sequence numbers are greater than `after`. A node keeps its latest
+  /// 1,000 events. Pass 0 to get all of them, or a negative number to get only `last`. If there is no
+  /// new event, the call waits for up to `timeout_ms`, but at most 30 s. It fails if 256 callers are
+  /// already waiting.
   fn handle_events(&self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
-  /// The callee's clocks. Nodes of earlier releases do not know the method.
+  /// Returns the node's clocks. Nodes of earlier releases may not know this method.
   fn handle_network_time(&self) -> thrift::Result<NetworkTime>;
 }
 

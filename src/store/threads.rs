@@ -10,7 +10,7 @@ use super::legacy::{Checker, SYNC_INTERVAL};
 use super::moving::status_exchange::POLL_INTERVAL;
 use super::moving::sweeper::LastSweep;
 use super::placement::NodeId;
-use super::replication::stalled_writes::finish_stalled_writes;
+use super::replication::stalled_writes::resend_stalled_writes;
 use super::store::Store;
 use super::table::Cursor;
 use crate::error::Error;
@@ -29,7 +29,7 @@ const THREADS: [(&str, Run); 8] = [
     ("status", |store| store.exchange.run()),
     ("mover", move_keys),
     ("stalled writes", |store| {
-        finish_stalled_writes(&store.view, &store.storage, &store.coordinator)
+        resend_stalled_writes(&store.view, &store.storage, &store.coordinator)
     }),
     ("expiry", expire_values),
     ("legacy", keep_legacy_nodes_in_step),
@@ -76,7 +76,7 @@ fn move_keys(store: &Store) {
     while !view.is_stopped() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
-        store.guard.tell_missing(&mut reported_missing);
+        store.guard.log_missing_members(&mut reported_missing);
         store.guard.remember_members(&view.routing());
         if store.restart.recover_step() {
             continue;

@@ -12,9 +12,11 @@ pub const HTTP: [&str; 2] = ["--http", "0"];
 
 /// The `address:port` where a node that was started with [`HTTP`] shows itself.
 pub fn http_of(node: &NodeProcess) -> String {
-    node.wait_for(" shows this node");
+    node.wait_for(" is the status page of this node");
     let lines = node.lines();
-    let line = lines.iter().find(|line| line.contains(" shows this node"));
+    let line = lines
+        .iter()
+        .find(|line| line.contains(" is the status page of this node"));
     let (_, rest) = line.unwrap().split_once("://").unwrap();
     rest.split('/').next().unwrap().to_owned()
 }

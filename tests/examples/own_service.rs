@@ -83,7 +83,7 @@ fn the_service_builds_elsewhere_without_warnings_and_its_nodes_share_the_pages()
         .output()
         .unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
-    assert!(help.starts_with("Counts the visits of pages"), "{help}");
+    assert!(help.starts_with("Counts page visits"), "{help}");
     second.signal("TERM");
     assert!(second.wait().success());
     eventually(

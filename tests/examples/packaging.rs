@@ -136,7 +136,7 @@ fn the_entry_point_of_the_container_wants_an_address_that_others_reach_and_peers
         (
             "127.0.0.1",
             "192.0.2.1",
-            "other hosts do not reach this node at 127.0.0.1",
+            "other hosts cannot reach this node at 127.0.0.1",
         ),
         (
             "192.0.2.1",

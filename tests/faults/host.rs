@@ -97,7 +97,7 @@ fn a_node_with_few_file_descriptors_accepts_fewer_connections_and_logs_how_many(
     );
     let mut node = NodeProcess::spawn_command(command, "storeserver with 64".into());
     node.wait_until_it_serves();
-    node.wait_for("at most 48 connections are open at once, not 10000");
+    node.wait_for("at most 48 connections instead of 10000");
     let idle: Vec<TcpStream> = (0..200).map(|_| connect(&node)).collect();
     eventually("at most 48 are left", SOON, || {
         server_stats(&node).is_some_and(|t| t.evicted >= Some(152) && t.open <= Some(48))
@@ -151,7 +151,7 @@ fn a_node_without_threads_closes_connections_and_serves_calls_again_later() {
     let output = command.args(["--bootstrap", "-p", "0"]).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{stderr}");
-    assert!(stderr.contains("cannot go on"), "{stderr}");
+    assert!(stderr.contains("cannot continue"), "{stderr}");
 }
 
 /// Waits until a node serves at this port. Returns its location.

@@ -27,13 +27,10 @@ fn another_protocol_closes_its_connection_and_logs_one_line() {
     let other: [(&[u8], &str); 3] = [
         (
             &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3],
-            "TLS, where Thrift was expected",
+            "TLS is enabled on only one side",
         ),
-        (&[0xff; 64], "not a message of Thrift's binary protocol"),
-        (
-            &[0x12, 0x34, 0x56, 0x78, 0x9a],
-            "not a message of Thrift's binary protocol",
-        ),
+        (&[0xff; 64], "but got unrecognized data"),
+        (&[0x12, 0x34, 0x56, 0x78, 0x9a], "but got unrecognized data"),
     ];
     for (bytes, reason) in other {
         let before = node.lines().len();
@@ -55,10 +52,9 @@ fn clients_of_other_transports_and_protocols_are_answered_and_named_in_the_log()
     let compact = [0x82, 0x21, 5, 4, b'p', b'i', b'n', b'g', 0];
     let framed_compact = [&[0, 0, 0, 9], &compact[..]].concat();
     let http = b"POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\n\x80";
-    let framed_text = "framed, where buffered was expected";
-    let compact_text = "the compact protocol, where the binary protocol was expected";
-    let framed_compact_text =
-        "the compact protocol, framed, where binary and buffered was expected";
+    let framed_text = "expected Thrift's buffered transport, but got the framed transport";
+    let compact_text = "expected Thrift's binary protocol, but got the compact protocol";
+    let framed_compact_text = "expected Thrift's binary protocol and buffered transport, but got the compact protocol and framed transport";
 
     let answer = reply_to(&node, &framed);
     assert_eq!(answer[..4], (answer.len() as u32 - 4).to_be_bytes());
@@ -84,14 +80,14 @@ fn clients_of_other_transports_and_protocols_are_answered_and_named_in_the_log()
         "{answer}"
     );
     assert!(
-        answer.ends_with("\r\n\r\nHTTP, where Thrift was expected\n"),
+        answer.ends_with("\r\n\r\nexpected Thrift, but got HTTP\n"),
         "{answer}"
     );
     for text in [
         framed_text,
         compact_text,
         framed_compact_text,
-        "HTTP, where Thrift",
+        "expected Thrift, but got HTTP",
     ] {
         node.wait_for(text);
     }
@@ -154,7 +150,7 @@ fn pipelined_calls_after_an_exception_each_get_their_reply() {
     assert!(texts[0].contains("unknown method"), "{texts:?}");
     assert!(texts[1].contains("missing required field"), "{texts:?}");
     assert!(texts[2].contains("missing required field"), "{texts:?}");
-    node.wait_for("no_such_method ended in an exception");
+    node.wait_for("no_such_method failed with an exception");
     assert!(!node.says("closed the connection"), "{:?}", node.lines());
 }
 
@@ -222,7 +218,7 @@ fn a_list_of_65536_keys_is_served_and_a_longer_one_is_an_exception_with_the_limi
         message("fetch_many", &arguments)
     };
     let texts = exceptions(&node, &[keys(65_537)]);
-    let expected = "a list of 65537 elements, where at most 65536 are accepted";
+    let expected = "a list has 65537 elements, but at most 65536 are accepted";
     assert!(texts[0].contains(expected), "{texts:?}");
     let served = outcomes(&reply_to(&node, &keys(65_536)));
     assert_eq!(served, [("fetch_many".to_owned(), None)]);
@@ -241,7 +237,7 @@ fn a_message_over_the_limit_is_answered_before_its_connection_is_closed() {
     let answered = outcomes(&reply_to(&node, &message("get_node", &arguments)));
     let text = answered[0].1.as_deref().unwrap();
     assert!(
-        text.contains("a message of more than 1048576 bytes"),
+        text.contains("the message is too large: the limit is 1048576 bytes"),
         "{text}"
     );
     assert!(is_serving(&node));
@@ -327,7 +323,7 @@ fn an_invalid_location_is_refused() {
         });
         assert!(probed.is_err(), "{location:?} was accepted");
     }
-    node.wait_for("ignored a join");
+    node.wait_for("ignored a call to join()");
     let all = call(LocatorSyncClient::new, &node.location, |peer| {
         peer.get_all()
     })

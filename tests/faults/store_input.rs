@@ -255,7 +255,7 @@ fn an_implausible_copy_is_rejected_and_not_kept() {
 fn a_call_for_another_placement_or_another_primary_is_refused() {
     let target = Target::start(&[]);
     for placement_id in [0, -1, i64::MIN, i64::MAX] {
-        target.refuses("does not answer for that placement", |c| {
+        target.refuses("does not serve reads for the requested placement", |c| {
             c.fetch_as_owner(vec![b"still".to_vec()], placement_id)
         });
     }
@@ -434,7 +434,7 @@ fn strings_that_exceed_the_message_size_together_close_their_connection() {
         STRINGS as usize,
     );
     assert!(sent < STRINGS as usize, "all of it was accepted");
-    target.node().wait_for("a message of more than");
+    target.node().wait_for("the message is too large");
     let grown = peak_kilobytes(target.node()) - before;
     eprintln!("{sent} strings sent, {grown} kB more were resident");
     assert!(grown < 40 * 1024, "{grown} kB more were resident");

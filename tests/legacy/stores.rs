@@ -70,7 +70,7 @@ fn a_write_that_depends_on_a_version_is_refused_beside_legacy_nodes() {
     let mut refused = put("--if-absent");
     eventually("the node serves", SOON, || {
         refused = put("--if-absent");
-        String::from_utf8_lossy(&refused.stderr).contains("nodes of the original")
+        String::from_utf8_lossy(&refused.stderr).contains("legacy nodes")
     });
     assert_eq!(refused.status.code(), Some(4));
     assert!(put("-v").status.success(), "other writes are made");

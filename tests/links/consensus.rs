@@ -51,7 +51,10 @@ fn a_member_returns_with_its_promises_and_does_not_start_with_damaged_ones() {
     settle(&nodes);
     write(&nodes[0], b"value");
     nodes[1].kill();
-    nodes[0].wait_for(&format!("it stops; it waits for {}", nodes[1].at()));
+    nodes[0].wait_for(&format!(
+        "has stopped serving; it waits for {}",
+        nodes[1].at()
+    ));
 
     let path = folders[1].path().join("promises");
     let promises = fs::read(&path).unwrap();

@@ -46,11 +46,14 @@ fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is
         eventually("the larger side serves", SOON, || serves(&nodes[4]));
         for node in &nodes[..2] {
             let why = client(node).put(b"probe", b"").unwrap_err().to_string();
-            assert!(why.contains("does not reach more than half"), "{why}");
+            assert!(why.contains("cannot reach a majority"), "{why}");
             let (_, last) = verdict(node);
             let told = "split: 3 of 5 members out of reach";
             assert!(last.starts_with(told), "{reject:?}: {last}");
-            assert!(last.ends_with("; this side does not serve"), "{last}");
+            assert!(
+                last.ends_with("; this side refuses reads and writes"),
+                "{last}"
+            );
         }
         hosts.heal_all();
         settle(&nodes);
@@ -115,7 +118,7 @@ fn with_stop_a_process_that_was_killed_on_another_host_counts_until_it_returns_o
     }
     let killed = nodes[1].at().to_owned();
     nodes.pop().unwrap().kill();
-    nodes[0].wait_for("this node does not reach more than half of the members: it stops");
+    nodes[0].wait_for("this node cannot reach a majority of the members and has stopped serving");
     assert!(!serves(&nodes[0]));
     let mut returned = hosts.spawn_store(1, Some(0), &[]);
     returned.wait_until_it_serves();

@@ -67,7 +67,8 @@ fn both_sides_of_a_split_tell_of_it_refuse_what_they_cannot_know_and_count_what_
             Ok(value) => assert_eq!(value.as_deref(), Some(&b"before"[..])),
             Err(e) => {
                 assert!(
-                    e.to_string().contains("on the other side of a split"),
+                    e.to_string()
+                        .contains("on the other side of a network partition"),
                     "{e}"
                 );
                 refused += 1;
@@ -81,7 +82,7 @@ fn both_sides_of_a_split_tell_of_it_refuse_what_they_cannot_know_and_count_what_
         let (status, error) = ended(&run(name, &["-h", nodes[5].at()]));
         assert_eq!(status, Some(4), "{error}");
         assert!(
-            error.contains("may be on the other side of a split"),
+            error.contains("may be on the other side of a network partition"),
             "{error}"
         );
     }
@@ -123,7 +124,9 @@ fn both_sides_of_a_split_tell_of_it_refuse_what_they_cannot_know_and_count_what_
     });
     let counting = losses().iter().filter(|lost| **lost > 0).count();
     eventually("the nodes that count tell of it", SOON, || {
-        let is_told = |node: &&NodeProcess| node.says("lost a value that was written in the split");
+        let is_told = |node: &&NodeProcess| {
+            node.says("lost a value that was written during the network partition")
+        };
         nodes.iter().filter(is_told).count() == counting
     });
 }

@@ -290,7 +290,7 @@ fn locationstatus_follows_another_node_when_the_one_it_follows_dies() {
         line.ends_with(&format!("Z added {}", joined.at()))
     });
     text.prints("that keys have moved", |line| {
-        line.ends_with("% of all keys have another owner")
+        line.ends_with("% of all keys have a new owner")
     });
 
     nodes.remove(0).kill();

@@ -318,7 +318,7 @@ fn without_a_certificate_of_the_network_nothing_is_shown_under_tls() {
         &with(&["--bootstrap", "--http", "0"], &options),
     );
     let at = http_of(&node);
-    assert!(node.says(&format!("https://{at}/ shows this node")));
+    assert!(node.says(&format!("https://{at}/ is the status page of this node")));
     assert!(send(&at, b"GET /livez HTTP/1.1\r\n\r\n").is_none());
     let mut client = Command::new("openssl");
     client.args([
@@ -347,7 +347,7 @@ fn a_port_in_use_ends_the_program_with_a_sentence() {
     assert_eq!(output.status.code(), Some(2));
     let bad = run("location", &["--http", "nowhere"]);
     assert_eq!(bad.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&bad.stderr).contains("give ADDRESS:PORT"));
+    assert!(String::from_utf8_lossy(&bad.stderr).contains("expected a port, or ADDRESS:PORT"));
 }
 
 #[test]

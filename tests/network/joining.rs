@@ -74,7 +74,7 @@ fn a_node_joins_only_the_network_whose_name_it_is_given() {
     let (code, stderr) = ended(&other);
     assert_eq!(code, Some(3), "{stderr}");
     assert!(
-        stderr.contains("locator.Locator/blue, not of locator.Locator/red"),
+        stderr.contains("locator.Locator/blue, not to locator.Locator/red"),
         "{stderr}"
     );
     wait_for_members(&named, vec![named.at(), same.at(), any.at()]);

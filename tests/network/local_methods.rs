@@ -74,8 +74,8 @@ fn another_machine_can_stop_a_node_only_under_tls() {
         node
     };
     let mut plain = start(&[]);
-    plain.wait_for("there is no TLS: anyone who can connect");
-    plain.wait_for("give --tls-cert");
+    plain.wait_for("TLS is not enabled: anyone who can connect");
+    plain.wait_for("use --tls-cert");
     let is_serving_far = |node: &NodeProcess| {
         let status = far
             .command("locationstatus")
@@ -109,7 +109,7 @@ fn another_machine_can_stop_a_node_only_under_tls() {
     }
     let certificates = Certificates::new();
     let mut secure = start(&certificates.options("node"));
-    assert!(!secure.says("there is no TLS"));
+    assert!(!secure.says("TLS is not enabled"));
     send(&far, &secure, &message("die", &[0]), Some(&certificates));
     assert!(
         secure.wait().success(),

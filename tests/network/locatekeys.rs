@@ -123,7 +123,10 @@ fn two_hosts_that_run_the_same_line_divide_the_files() {
     let mut first = start(&near, &["--bootstrap", "--advertise", NEAR]);
     first.wait_until_it_serves();
     let (status, why) = ended(&locate(&far, &["--mine"]));
-    assert!(status == Some(3) && why.contains("of this host"), "{why}");
+    assert!(
+        status == Some(3) && why.contains("runs on this host"),
+        "{why}"
+    );
     let _second = start(&far, &["-h", NEAR, "--advertise", FAR]);
     let shares = [&near, &far].map(|host| locate(host, &["--mine", "--min-nodes=2"]).stdout);
     assert!(shares.iter().all(|share| !share.is_empty()));
@@ -150,13 +153,13 @@ fn names_of_files_come_out_as_they_went_in_also_by_a_node_of_the_original() {
 fn what_would_leave_work_undone_is_an_error() {
     let node = NodeProcess::start_bootstrap("location");
     for (options, input, status, why) in [
-        ("--of=127.0.0.1:1", "a", 3, "127.0.0.1:1 is no member"),
+        ("--of=127.0.0.1:1", "a", 3, "127.0.0.1:1 is not a member"),
         ("--tag=gpu", "a", 3, "no member has the tag gpu"),
-        ("--mine", "first\0second\0", 2, "give --null"),
+        ("--mine", "first\0second\0", 2, "use --null"),
         ("--null", "a\nb\n", 2, "a zero byte"),
-        ("a\nb", "", 2, "a key has a newline"),
+        ("a\nb", "", 2, "a key contains a newline"),
         ("--follow", "a", 2, "--mine"),
-        ("--min-nodes=2 --timeout=1", "a", 4, "not done after"),
+        ("--min-nodes=2 --timeout=1", "a", 4, "timed out after"),
     ] {
         let options = Vec::from_iter(options.split(' ').chain(["-h", node.at()]));
         let output = run_with_input("locatekeys", &options, input.as_bytes());

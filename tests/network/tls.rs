@@ -34,7 +34,7 @@ fn check_rejected(node: &NodeProcess, reason: &str) {
     let lines = node.lines();
     let line = lines.iter().find(|line| line.contains(reason)).unwrap();
     assert!(
-        line.contains("closed the connection of 127.0.0.1:"),
+        line.contains("closed the connection from 127.0.0.1:"),
         "the peer is not named: {line}"
     );
 }
@@ -85,7 +85,7 @@ fn a_store_under_tls_keeps_a_written_value_when_a_node_is_killed() {
     assert!(deleted.status.success(), "{:?}", ended(&deleted));
     for node in [&first, &third] {
         assert!(
-            !node.says("there is no TLS"),
+            !node.says("TLS is not enabled"),
             "{} logs a warning",
             node.at()
         );
@@ -132,7 +132,7 @@ fn a_peer_without_a_certificate_gets_no_reply_even_to_a_ping() {
     };
     let refused = ping_by_thrift(&node, config().with_no_client_auth());
     assert!(refused.is_err(), "a ping without a certificate");
-    check_rejected(&node, "the peer showed no certificate");
+    check_rejected(&node, "the peer did not present a certificate");
 
     let chain = vec![CertificateDer::from_pem_file(certificates.path("client.pem")).unwrap()];
     let key = PrivateKeyDer::from_pem_file(certificates.path("client.key")).unwrap();
@@ -166,10 +166,10 @@ fn both_sides_report_a_certificate_of_another_ca() {
     let (status, stderr) = ended(&untrusted);
     assert_eq!(status, Some(3), "{stderr}");
     assert!(
-        stderr.contains("the peer reports that our certificate is of another CA"),
+        stderr.contains("the peer reports that our certificate was not issued by the CA"),
         "{stderr}"
     );
-    check_rejected(&node, "the peer's certificate is of another CA");
+    check_rejected(&node, "the peer's certificate was not issued by the CA");
 
     let mistrusting = run(
         "storeget",
@@ -178,12 +178,12 @@ fn both_sides_report_a_certificate_of_another_ca() {
     let (status, stderr) = ended(&mistrusting);
     assert_eq!(status, Some(3), "{stderr}");
     assert!(
-        stderr.contains("the peer's certificate is of another CA than the one given by --tls-ca"),
+        stderr.contains("the peer's certificate was not issued by the CA given with --tls-ca"),
         "{stderr}"
     );
     check_rejected(
         &node,
-        "the peer reports that our certificate is of another CA",
+        "the peer reports that our certificate was not issued by the CA",
     );
 
     let joining = ["-p", "0", "-h", node.at()];
@@ -236,7 +236,7 @@ fn a_node_with_a_client_certificate_does_not_start() {
     let arguments = with(&["--bootstrap", "-p", "0"], &certificates.options("client")).join(" ");
     let (status, stderr) = ended(&run("location", &arguments.split(' ').collect::<Vec<_>>()));
     assert_eq!(status, Some(2), "{stderr}");
-    assert!(stderr.contains("is a client's"), "{stderr}");
+    assert!(stderr.contains("is a client certificate"), "{stderr}");
 }
 
 #[test]
@@ -254,14 +254,14 @@ fn programs_with_and_without_tls_report_that_only_one_side_has_it() {
     let (status, stderr) = get(&secure, &[]);
     assert_eq!(status, Some(3), "{stderr}");
     assert!(
-        stderr.contains("TLS, where Thrift was expected"),
+        stderr.contains("TLS is enabled on only one side"),
         "{stderr}"
     );
     check_rejected(&secure, "the peer does not speak TLS");
     let (status, stderr) = get(&plain, &client);
     assert_eq!(status, Some(3), "{stderr}");
-    assert!(stderr.contains("it has no TLS"), "{stderr}");
-    check_rejected(&plain, "TLS, where Thrift was expected");
+    assert!(stderr.contains("running without TLS"), "{stderr}");
+    check_rejected(&plain, "TLS is enabled on only one side");
 
     for (peer, options) in [(&plain, &node[..]), (&secure, &[])] {
         let joining = with(&["-p", "0", "-h", peer.at()], options);

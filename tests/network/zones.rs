@@ -76,7 +76,7 @@ fn bad_tags_are_refused_at_the_start_with_a_sentence() {
     for program in ["location", "storeserver"] {
         for (tags, part) in [
             (["zone"].as_slice(), "write NAME=VALUE"),
-            (&["=b1"], "no name of a tag"),
+            (&["=b1"], "not a valid tag name"),
             (&["zone=b\u{7}1"], "control characters"),
             (&["zone=b1", "zone=b2"], "given twice"),
             (&[&long], "at most 4096"),
@@ -183,7 +183,7 @@ fn the_verdict_says_over_how_many_zones_the_copies_are_spread() {
     for (zone, expected) in [
         (Some(1), "settled, 3 copies in 2 zones"),
         (Some(2), "settled, 3 copies in 3 zones"),
-        (None, "settled, 3 copies; 1 of the nodes without a zone"),
+        (None, "settled, 3 copies; no zone is set on 1 of the nodes"),
     ] {
         let node = stores.spawn_in(zone, "0", stores.nodes[0].at());
         stores.admit(node);

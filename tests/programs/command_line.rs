@@ -241,7 +241,7 @@ fn a_program_without_a_result_in_time_exits_with_4() {
     let began = Instant::now();
     let (code, stderr) = ended(&run("storeget", &["-h", &at, "--timeout", "1", "a"]));
     assert_eq!(code, Some(4), "{stderr}");
-    assert!(stderr.contains("not done after 1s"), "{stderr}");
+    assert!(stderr.contains("timed out after 1s"), "{stderr}");
     assert!(
         began.elapsed() < Duration::from_secs(5),
         "{:?}",
@@ -263,7 +263,7 @@ fn the_timeout_ends_a_program_that_waits_for_its_input() {
             "storeload unopened",
         ] {
             let line = format!("timeout {} {command} --timeout 1", SOON.as_secs());
-            scope.spawn(move || shell.says(4, &line, "not done after 1s"));
+            scope.spawn(move || shell.says(4, &line, "timed out after 1s"));
         }
     });
 }
@@ -275,7 +275,7 @@ fn storestatus_waits_until_its_timeout_for_a_name_that_does_not_resolve() {
     let arguments = ["-h", "peer..invalid", "--wait", "--timeout", "5"];
     let (code, stderr) = ended(&run("storestatus", &arguments));
     assert_eq!(code, Some(4), "{stderr}");
-    assert!(stderr.contains("not done after 5s"), "{stderr}");
+    assert!(stderr.contains("timed out after 5s"), "{stderr}");
 }
 
 #[test]

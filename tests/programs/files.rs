@@ -84,7 +84,7 @@ fn likely_mistakes_get_a_hint_and_an_import_is_counted() {
     assert_eq!(shell.run(0, quiet).1, "");
     shell.says(2, "storedel", "--keys-from -");
     shell.says(1, "storedel -", "--keys-from -");
-    shell.says(2, r"printf 'a.txt\0b.txt\0' | locatekeys", "give --null");
+    shell.says(2, r"printf 'a.txt\0b.txt\0' | locatekeys", "use --null");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_dump_of_any_format_restores_the_store_and_one_that_was_cut_off_nothing() {
         shell.says(
             2,
             "sed '$d' dump >cut; storeload cut",
-            "cut off after 7 pairs",
+            "truncated after 7 pairs",
         );
         assert_eq!(shell.take(), "");
         shell.run(0, "storeload dump");
@@ -142,7 +142,11 @@ fn what_one_program_prints_the_next_one_takes() {
         );
         shell.run(0, &format!("{list} | storedel --keys-from -"));
         assert_eq!(shell.take(), "", "{list}");
-        shell.says(0, "storeload got", "skipped 1 line without a pair");
+        shell.says(
+            0,
+            "storeload got",
+            "skipped 1 line without a key-value pair",
+        );
         assert_eq!(shell.take(), AWKWARD, "{list}");
     }
 }
@@ -155,11 +159,11 @@ fn several_keys_and_a_prefix_are_deleted_and_no_others() {
     assert_eq!(shell.run(1, "storedel a x b a").1, "there is no key x\n");
     shell.says(2, r"printf 'c\n\\q\n' | storedel --keys-from -", "line 2");
     shell.says(1, "echo 'c ' | storedel --keys-from -", "spaces around it");
-    shell.says(2, "storedel --if-version 1 c tmp", "for one key");
+    shell.says(2, "storedel --if-version 1 c tmp", "with one key");
     shell.says(
         2,
         "echo y | storedel --prefix tmp",
-        "give --yes to delete 3 keys",
+        "use --yes to delete 3 keys",
     );
     assert_eq!(
         shell.run(0, "storedel --prefix tmp: --yes").0,
@@ -184,7 +188,7 @@ fn a_load_that_is_interrupted_says_how_far_it_came() {
     kill(Pid::from_raw(load.id() as i32), Signal::SIGINT).unwrap();
     let (code, stderr) = ended(&load.wait_with_output().unwrap());
     assert_eq!(code, Some(130), "{stderr}");
-    let (_, line) = stderr.split_once("all up to line ").expect(&stderr);
+    let (_, line) = stderr.split_once("everything up to line ").expect(&stderr);
     assert!(has(line.split(',').next().unwrap()), "{stderr}");
 }
 

@@ -63,7 +63,7 @@ fn an_answer_that_cannot_be_written_is_told() {
         let (code, stderr) = ended(&output.unwrap());
         assert_eq!(code, Some(4), "{name}: {stderr}");
         assert!(
-            stderr.contains("the answer could not be written: No space"),
+            stderr.contains("the output could not be written: No space"),
             "{stderr}"
         );
     }
@@ -118,7 +118,7 @@ fn a_dump_that_breaks_off_leaves_the_file_of_the_last_one() {
     let (code, stderr) = ended(&output);
     assert_eq!(code, Some(4), "{stderr}");
     assert!(
-        stderr.contains("the answer could not be written"),
+        stderr.contains("the output could not be written"),
         "{stderr}"
     );
     assert_eq!(fs::read_to_string(&file).unwrap(), "a\tapple\n");
@@ -199,9 +199,9 @@ fn storestatus_waits_until_the_store_is_settled_and_shows_who_is_down() {
 #[test]
 fn storestatus_waits_no_longer_for_nodes_that_are_not_there_and_a_timeout_names_the_verdict() {
     let first = NodeProcess::start_bootstrap("storeserver");
-    let alone = "settled, but 1 of 3 copies: the next death loses keys\n";
+    let alone = "settled, but 1 of 3 copies: a node failure would lose keys\n";
     let (_, errors) = at(&first, 4, "storestatus", &["--wait", "--timeout", "1"]);
-    assert_eq!(errors, format!("not done after 1s: {alone}"));
+    assert_eq!(errors, format!("timed out after 1s: {alone}"));
     let (table, _) = at(&first, 1, "storestatus", &["--wait", "--timeout", "20"]);
     assert!(table.ends_with(alone), "{table}");
     let second = NodeProcess::start("storeserver", &["-h", first.at()]);

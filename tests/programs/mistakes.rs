@@ -35,7 +35,7 @@ fn peers_may_have_spaces_between_them_but_a_prefix_never_becomes_one() {
     shell.run(0, "storeload --check -h 'one, two:9901'");
     shell.run(0, "storeload --check -h one, $THRIFTY_PEER /dev/null");
     shell.says(2, "storelist -h $THRIFTY_PEER, tmp", "in quotes");
-    shell.says(2, "storelist -h", "for help, give --help");
+    shell.says(2, "storelist -h", "use --help");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_certificate_of_version_1_is_named_as_the_cause() {
     shell.write("key", rcgen::KeyPair::generate().unwrap().serialize_pem());
     shell.write("old", include_bytes!("../data/version_1.crt"));
     let line = "storelist --tls-cert old --tls-key key --tls-ca old";
-    shell.says(2, line, "old cannot be used: it is of X.509 version 1");
+    shell.says(2, line, "old cannot be used: it uses X.509 version 1");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn the_script_of_a_network_runs_beside_another_one() {
         &format!("ip netns exec {} sh -e twice '{root}'", host.name()),
     );
     assert!(
-        printed.contains("127.0.0.1:9901 is shown at http://127.0.0.1:9981/"),
+        printed.contains("127.0.0.1:9901 has its status page at http://127.0.0.1:9981/"),
         "{printed}"
     );
 }

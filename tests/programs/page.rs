@@ -195,7 +195,11 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     browser.eval(&format!(
         "{button}.focus(); {button}.click(); drawn = status; true"
     ));
-    browser.sees(&text("All other keys stay."), now(), bound(SEEN));
+    browser.sees(
+        &text("All other keys stay where they are."),
+        now(),
+        bound(SEEN),
+    );
     browser.sees("status !== drawn", now(), bound(SEEN));
     assert_eq!(
         browser.eval(&format!("document.activeElement === {button}")),

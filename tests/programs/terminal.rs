@@ -103,7 +103,7 @@ fn a_watched_status_is_redrawn_until_q_and_the_terminal_is_as_before() {
 fn q_ends_a_watched_status_after_ctrl_s() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let mut shown = OnTerminal::start("storestatus", &["-h", node.at(), "--watch"]);
-    shown.wait_for("q ends");
+    shown.wait_for("Press q to quit");
     shown.keyboard.write_all(b"\x13q").unwrap();
     assert!(shown.ends());
 }
@@ -149,7 +149,7 @@ fn a_watched_status_goes_on_when_its_node_ends() {
     stores.kill(1);
     let began = Instant::now();
     let mut seen = lines.take_while(|_| began.elapsed() < SOON);
-    let last = seen.find(|line| line.contains("the next death loses keys"));
+    let last = seen.find(|line| line.contains("a node failure would lose keys"));
     child.kill().unwrap();
     child.wait().unwrap();
     assert!(last.is_some(), "the status of the other node");

@@ -245,7 +245,7 @@ fn a_node_refuses_a_network_of_a_newer_protocol() {
     ];
     let mut joiner = NodeProcess::spawn("storeserver", &options);
     assert!(!joiner.wait().success());
-    joiner.wait_for("a network of diststore.Store.v2, not of diststore.Store");
+    joiner.wait_for("the cluster diststore.Store.v2, not to diststore.Store");
     node.endpoint().shutdown().request();
     server.join().unwrap().unwrap();
 }

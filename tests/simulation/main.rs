@@ -31,7 +31,7 @@ mod legacy_messages;
 mod linearizable;
 mod rows;
 mod run;
+mod scenarios;
 mod scene;
 mod story;
 mod workload;
-mod scenarios;

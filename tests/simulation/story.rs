@@ -34,7 +34,7 @@ pub fn check_consensus() {
     let (lines, mut decided) = (LINES.lock().unwrap(), BTreeMap::new());
     for (host, line) in lines.iter() {
         assert!(
-            !line.contains("two sides may have served"),
+            !line.contains("both sides of a network partition may have served"),
             ".{host}: {line}"
         );
         if let Some((stamp, seats)) = line.split_once(", seats: ") {

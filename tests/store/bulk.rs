@@ -184,7 +184,7 @@ fn a_malformed_line_of_a_pipe_is_reported_by_its_number_and_the_lines_before_are
         (b"a\\q\tb", "\"\\q\" is not an escape"),
         (
             &long,
-            "a value of 16777217 bytes; at most 16777216 are accepted",
+            "the value is 16777217 bytes long, but the limit is 16777216 bytes",
         ),
     ] {
         let lines = [&lines_of(&before)[..], bad, b"\nafter\tit\n"].concat();
@@ -205,13 +205,14 @@ fn a_last_line_without_a_newline_is_stored_and_its_key_is_named() {
     let cut = b"first\t1\naccount:1\tbalance=1";
     let output = run_with_input("storeload", &["-h", node.at()], cut);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let warning = "the last line, of the key account:1, has no newline";
+    let warning = "the last line (key account:1) does not end with a newline";
     assert!(stderr(&output).contains(warning), "{}", stderr(&output));
     let dump = pairs_of(&done(run("storedump", &["-h", node.at()])));
     assert_eq!(dump[&b"account:1"[..]], b"balance=1");
     let output = run_with_input("storeload", &["-h", node.at()], b"first\t1\naccou");
     assert_eq!(output.status.code(), Some(2));
-    let reason = "line 2: there is no tab between a key and a value; was the file cut off";
+    let reason =
+        "line 2: there is no tab between a key and a value; the file may have been truncated";
     assert!(stderr(&output).contains(reason), "{}", stderr(&output));
 }
 
@@ -231,11 +232,11 @@ fn a_pair_that_has_expired_since_the_dump_is_skipped_and_deletes_nothing() {
     assert_eq!(values, [b"new\n".to_vec(), b"mine\n".to_vec()]);
     let warnings = stderr(&output);
     assert!(
-        warnings.contains("skipped 2 lines, whose values have expired"),
+        warnings.contains("skipped 2 lines with an expiry time in the past"),
         "{warnings}"
     );
     assert!(
-        warnings.contains("the last line, of the key lock, has no newline"),
+        warnings.contains("the last line (key lock) does not end with a newline"),
         "{warnings}"
     );
 }

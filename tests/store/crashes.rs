@@ -81,7 +81,7 @@ fn a_process_of_this_host_that_was_killed_is_not_out_of_reach_even_if_a_program_
         stores.settle();
     }
     assert_eq!(stores.clients()[0].get(b"missing").unwrap(), None);
-    let last = "settled, but 1 of 3 copies: the next death loses keys";
+    let last = "settled, but 1 of 3 copies: a node failure would lose keys";
     eventually("the last one is settled", SOON, || verdict(&stores) == last);
 }
 

@@ -50,16 +50,16 @@ fn a_directory_that_is_not_this_nodes_to_use_is_left_as_it_is() {
     let before = files(&data);
     let unchanged = |why: &str| assert!(files(&data) == before, "{why}");
     let why = refused(&data, &["--network", "other"]);
-    assert!(why.contains("belongs to the network"), "{why}");
+    assert!(why.contains("belongs to the cluster"), "{why}");
     unchanged(&why);
     let why = refused(&data, &["--host", other.node(0).at()]);
-    assert!(why.contains("belongs to the network"), "{why}");
+    assert!(why.contains("belongs to the cluster"), "{why}");
     let state = data.join("node.json");
     let text = fs::read_to_string(&state).unwrap();
     fs::write(&state, text.replace("\"format\": 1", "\"format\": 3")).unwrap();
     let why = refused(&data, &[]);
     assert!(
-        why.contains("has format 3") && why.contains("use a newer one"),
+        why.contains("has format 3") && why.contains("use a newer version"),
         "{why}"
     );
     fs::write(&state, text.replace("\"replicas\": 3", "\"replicas\": 1")).unwrap();

@@ -239,13 +239,10 @@ fn a_network_waits_for_the_members_without_which_keys_may_be_missing() {
     let missing = format!("127.0.0.1:{}", stores.ports[4]);
     eventually("the missing member is named", SETTLE_TIMEOUT, || {
         let mut lines = stores.node(0).lines().into_iter();
-        lines.any(|line| line.contains("waits for more") && line.contains(&missing))
+        lines.any(|line| line.contains("is waiting for more members") && line.contains(&missing))
     });
     let refused = stores.client(3).get(b"key 1").unwrap_err().to_string();
-    assert!(
-        refused.contains("waits for more of its members"),
-        "{refused}"
-    );
+    assert!(refused.contains("is waiting for more members"), "{refused}");
     let status = run("storestatus", &["-h", stores.node(0).at()]);
     let table = String::from_utf8_lossy(&status.stdout);
     let waiting = table.lines().filter(|line| line.contains("  waiting  "));
@@ -253,12 +250,12 @@ fn a_network_waits_for_the_members_without_which_keys_may_be_missing() {
     assert_eq!(with_keys.count(), 2, "{table}");
     let verdict = table.lines().last().unwrap();
     assert!(
-        verdict.starts_with("waiting to start again from the disks: start 127.0.0.1:")
+        verdict.starts_with("waiting for members to restart from disk: start 127.0.0.1:")
             && verdict.contains(&missing),
         "{verdict}"
     );
     let says = |text| stores.node(0).says(text);
-    assert!(says("Returning to the network diststore.Store/") && !says("Initiating"));
+    assert!(says("Returning to the cluster diststore.Store/") && !says("Initiating"));
     // Two of five are missing for good.
     stores.spawn(2, &[]);
     stores.settle();

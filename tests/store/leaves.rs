@@ -39,7 +39,7 @@ fn a_second_signal_ends_a_node_at_once_and_logs_what_is_at_risk() {
         );
         assert_eq!(status.and_then(|status| status.code()), Some(130));
         leaver.wait_for(&format!(
-            "ended at once: no other node holds the {keys} keys here"
+            "exiting immediately: no other node holds the {keys} keys here"
         ));
     }
 }

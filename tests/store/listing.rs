@@ -144,7 +144,10 @@ fn a_page_of_a_node_ends_before_it_is_too_large() {
     let all = pages(|cursor| client.list(b"", cursor, usize::MAX));
     assert!(all.iter().map(|listed| &listed.key).eq(model.keys()));
     let error = client.list(b"", b"", 0).unwrap_err().to_string();
-    assert!(error.contains("a page of 0 keys; at least 1"), "{error}");
+    assert!(
+        error.contains("the page limit is 0; it must be at least 1"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn a_member_that_hangs_delays_a_listing_or_makes_it_fail_and_leaves_out_no_key()
         assert!(loaded.status.success());
         stores.nodes[2].signal("STOP");
         let soon = run("storelist", &[&host[..], &["--timeout", "1"]].concat());
-        assert_eq!(ended(&soon), (Some(4), "not done after 1s\n".into()));
+        assert_eq!(ended(&soon), (Some(4), "timed out after 1s\n".into()));
         assert_eq!(soon.stdout, b"");
         let printed = run("storelist", &host);
         let (status, stderr) = ended(&printed);
@@ -173,7 +176,7 @@ fn a_member_that_hangs_delays_a_listing_or_makes_it_fail_and_leaves_out_no_key()
             );
             assert_eq!(client.list(b"", b"", 1000).unwrap().keys.len(), 900);
         } else {
-            let reason = "keys may be on the other side of a split, at 1 member out of reach";
+            let reason = "keys may be on the other side of a network partition, because this node cannot reach 1 member";
             assert_eq!(
                 (status, &printed.stdout[..]),
                 (Some(4), &b""[..]),

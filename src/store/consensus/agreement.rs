@@ -27,7 +27,7 @@ impl Default for Agreement {
 
 impl Agreement {
     /// Returns the current configuration and lease, or `None` while the store follows gossip. Never blocks.
-    pub fn standing(&self) -> Option<Arc<LeaseStatus>> {
+    pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {
         self.status.load_full()
     }
 

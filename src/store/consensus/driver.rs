@@ -52,7 +52,7 @@ const PARALLEL: usize = 32;
 pub trait Host: Send + Sync {
     /// Returns what gossip and the store currently know, or `None` if the cluster does not use
     /// `--on-split stop`.
-    fn sight(&self) -> Option<LocalView>;
+    fn local_view(&self) -> Option<LocalView>;
     /// Called after the configuration has changed.
     fn on_change(&self);
     /// Called when promises cannot be saved. The node cannot take part in the consensus after that.
@@ -226,7 +226,7 @@ impl Consensus {
     pub fn say_goodbye(&self) {
         let deadline = Instant::now() + GOODBYE_TIMEOUT;
         self.step(|core, _| core.say_goodbye());
-        let Some(status) = self.agreement.standing() else {
+        let Some(status) = self.agreement.lease_status() else {
             return;
         };
         let others: Vec<_> = status
@@ -244,7 +244,7 @@ impl Consensus {
         };
         parallel_map(&others, PARALLEL, |to| {
             self.exchange(to);
-            while self.agreement.standing().is_some_and(must_vote) {
+            while self.agreement.lease_status().is_some_and(must_vote) {
                 thread::sleep(TICK / 5);
                 self.exchange(to);
             }
@@ -253,7 +253,7 @@ impl Consensus {
 
     /// Ticks the core and returns the nodes to call. Returns `None` if consensus is not running on this node.
     fn tick(&self) -> Option<BTreeSet<Location>> {
-        let view = self.host.sight()?;
+        let view = self.host.local_view()?;
         self.state.lock().is_enabled = true;
         self.step(|core, now| {
             core.tick(now, view, random_bits() as u64);

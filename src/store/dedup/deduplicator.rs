@@ -131,7 +131,7 @@ impl Deduplicator {
         }
         let peer_reply = peer_replies.get(&request.id);
         let is_disputed = || peer_reply.is_some_and(|reply| rank(reply) > 0);
-        match self.recall(request) {
+        match self.look_up(request) {
             // A peer reports a rollback or cannot confirm the result. This node may have missed the rollback,
             // so returning its own result could acknowledge a write that has no effect.
             WriteStatus::Known(outcome) if !outcome.is_undone && is_disputed() => {
@@ -141,7 +141,7 @@ impl Deduplicator {
                 // A replica caches the result while the write is still pending. Until the write commits, it
                 // can be rolled back or get a larger version, so the result is looked up again after the wait.
                 let is_committed = self.lookup.wait_for_write(key, outcome.version);
-                if is_committed && self.recall(request) == WriteStatus::Known(outcome) {
+                if is_committed && self.look_up(request) == WriteStatus::Known(outcome) {
                     Some(reply_of(outcome))
                 } else {
                     Some(WriteReply::Unfinished)
@@ -186,7 +186,7 @@ impl Deduplicator {
     }
 
     /// Looks up the status of a write in this node's result cache.
-    pub fn recall(&self, request: &WriteRequest) -> WriteStatus {
+    pub fn look_up(&self, request: &WriteRequest) -> WriteStatus {
         self.recent.recall(request.id, self.started_ms(request))
     }
 
@@ -200,7 +200,7 @@ impl Deduplicator {
     fn may_be_known_elsewhere(&self, key: Key<'_>, request: &WriteRequest) -> bool {
         request.is_retry
             || !self.has_all_results(key)
-            || self.recall(request) == WriteStatus::AskedFor
+            || self.look_up(request) == WriteStatus::AskedFor
     }
 
     /// Returns true if the cached result of a write may come from a replica that missed the write's rollback.
@@ -208,7 +208,7 @@ impl Deduplicator {
         let me = writer_of(self.view.routing().me().writer_id().into());
         // A node cannot miss the rollback of a write that it coordinated itself. For any other write, the news
         // of a rollback arrives at the latest with the results that are transferred with the key.
-        let is_own_write = match self.recall(request) {
+        let is_own_write = match self.look_up(request) {
             WriteStatus::Known(outcome) => writer_of(outcome.version) == me,
             _ => false,
         };
@@ -319,7 +319,7 @@ impl Deduplicator {
     /// instead of asking a coordinator once the store's clock has reached `deadline_ms`.
     fn wait_for_commit(&self, version: i64, deadline_ms: u64) -> bool {
         // The result cache does not store keys, so the pending write has to be found by its version.
-        for key in self.storage.unfinished.keys_at(version) {
+        for key in self.storage.pending.keys_at(version) {
             if self.view.clock_ms() >= deadline_ms {
                 return false;
             }

@@ -106,13 +106,13 @@ impl Deduplicator {
 
     /// Forgets the results of all pending writes of a key for which this node is not a replica. The node
     /// receives no further writes of that key, so it would never learn which pending writes were skipped.
-    pub fn leave_to_owners(&self, key: Key<'_>) {
+    pub fn leave_to_replicas(&self, key: Key<'_>) {
         self.forget_pending(|write| write.key == key.bytes);
     }
 
     /// Forgets the successful results of the pending writes that `is_selected` accepts.
     fn forget_pending(&self, is_selected: impl Fn(&PendingEntry) -> bool) {
-        for write in self.storage.unfinished.all().filter(is_selected) {
+        for write in self.storage.pending.all().filter(is_selected) {
             // The result of a rollback or of an unmet condition says that the write had no effect. That stays
             // true if the write is skipped, and it must keep a delayed attempt from being executed.
             if let Some(id) = write.id

@@ -116,7 +116,7 @@ impl Deduplicator {
         let wanted = |point| filter.includes(Key { bytes: b"", point });
         // A write that started before the puller became a replica is not replicated to the puller, so its
         // result must be final before the first page is sent. Later writes reach the puller directly.
-        if position == 0 && !self.lookup.are_finished(&self.pending_writes_at(wanted)) {
+        if position == 0 && !self.lookup.are_committed(&self.pending_writes_at(wanted)) {
             return None;
         }
         let now = self.view.clock_ms();
@@ -135,7 +135,7 @@ impl Deduplicator {
             let page = self.recent.page(start - END, now, wanted);
             // The puller treats every transferred result as final, but the result of a pending write can still
             // change. The pending writes are listed after the page is read, so that new writes are left out too.
-            let pending_writes = self.storage.unfinished.all();
+            let pending_writes = self.storage.pending.all();
             let pending_versions: HashSet<i64> =
                 pending_writes.map(|write| write.version).collect();
             for write in &page.writes {
@@ -167,8 +167,8 @@ impl Deduplicator {
     fn pending_writes_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
         let routing = self.view.routing();
         let mut found = Vec::new();
-        for coordinator in self.storage.unfinished.coordinators() {
-            let writes = self.storage.unfinished.of(&coordinator).all();
+        for coordinator in self.storage.pending.coordinators() {
+            let writes = self.storage.pending.of(&coordinator).all();
             for (_, write) in writes {
                 let key = write.key();
                 // A replay goes to all replicas, including the puller, so the transfer need not wait for it.

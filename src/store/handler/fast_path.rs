@@ -84,7 +84,7 @@ impl FastCalls {
     fn try_fetch_as_owner(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let (sequence, asked, rest) = split_fetch_as_owner(call)?;
         let keys: Vec<Key<'_>> = asked.keys.into_iter().map(Key::new).collect();
-        let held = self.lookup.read_as_owner(asked.placement_id, &keys);
+        let held = self.lookup.read_as_replica(asked.placement_id, &keys);
         put_reply_header(FETCH_AS_OWNER, sequence, reply);
         match held {
             Some(held) => put_fetch_as_owner_reply(&held, reply),

@@ -201,7 +201,7 @@ impl StoreSyncHandler for StoreHandler {
         placement_id: i64,
     ) -> thrift::Result<Vec<wire::ReadResult>> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key)).collect();
-        match self.lookup.read_as_owner(placement_id as u64, &keys) {
+        match self.lookup.read_as_replica(placement_id as u64, &keys) {
             Some(held) => Ok(held.into_iter().map(to_read_result).collect()),
             None => Err(refused(NOT_AN_OWNER)),
         }

@@ -244,7 +244,11 @@ impl Lookup {
     /// in one reply, starting with the first key.
     ///
     /// Returns None if this node may not answer for one of the keys, or if a write of one of them stays pending.
-    pub fn read_as_owner(&self, placement_id: u64, keys: &[Key<'_>]) -> Option<Vec<Option<Entry>>> {
+    pub fn read_as_replica(
+        &self,
+        placement_id: u64,
+        keys: &[Key<'_>],
+    ) -> Option<Vec<Option<Entry>>> {
         self.throttle.record_call();
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
@@ -291,7 +295,7 @@ impl Lookup {
 
     /// Waits for each of these pending writes, given as a key and a version, and returns true if none is left
     /// pending. Stops at the first write that stays pending.
-    pub fn are_finished(&self, writes: &[(Vec<u8>, i64)]) -> bool {
+    pub fn are_committed(&self, writes: &[(Vec<u8>, i64)]) -> bool {
         writes
             .iter()
             .all(|(key, version)| self.wait_for_write(Key::new(key), *version))
@@ -304,7 +308,7 @@ impl Lookup {
     /// false if the write is still pending then, if the call fails, or if the write is waiting for a replay.
     pub fn wait_for_write(&self, key: Key<'_>, version: i64) -> bool {
         let is_gone = |node: &NodeId| self.view.routing().is_gone(node);
-        let pending = &self.storage.unfinished;
+        let pending = &self.storage.pending;
         let Some((coordinator, sequence)) = pending.coordinator(key.bytes, version, is_gone) else {
             // Either the write is committed, or it has only just arrived and is in the table but not yet among
             // the pending writes. In the second case, the caller's next read finds it pending and waits again.
@@ -355,7 +359,7 @@ impl Lookup {
             let has_ended = later.is_finished || self.wait_for_write(key, later.entry.version);
             if has_ended {
                 self.storage
-                    .unfinished
+                    .pending
                     .of(coordinator)
                     .remove(sequence, version);
             }

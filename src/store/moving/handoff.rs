@@ -148,7 +148,7 @@ impl Handoff<'_> {
         let is_spare = self
             .view
             .agreement
-            .standing()
+            .lease_status()
             .is_some_and(|status| !status.is_needed);
         is_spare || (self.view.rebalance().may_exit() && !has_puts)
     }

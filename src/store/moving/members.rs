@@ -54,7 +54,7 @@ impl Members {
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
         let mut removed = Vec::new();
-        if let Some(lease_status) = self.view.agreement.standing() {
+        if let Some(lease_status) = self.view.agreement.lease_status() {
             let (authority, members) = by_consensus(&lease_status);
             removed = rebalance.peers();
             rebalance.follow(authority, members);
@@ -98,7 +98,7 @@ impl Members {
 }
 
 impl Host for Members {
-    fn sight(&self) -> Option<LocalView> {
+    fn local_view(&self) -> Option<LocalView> {
         let routing = self.view.routing();
         if !routing.stops_on_split() {
             return None;

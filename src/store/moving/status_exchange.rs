@@ -21,7 +21,7 @@ use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus};
-use crate::store::wire::refused;
+use crate::store::wire::{invalid, refused};
 use crate::sys::Instant;
 
 /// The interval at which lagging peers are polled, in case a status was lost.
@@ -103,7 +103,7 @@ impl StatusExchange {
         status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
-        let status = RebalanceStatus::try_from(status).map_err(refused)?;
+        let status = RebalanceStatus::try_from(status).map_err(invalid)?;
         let sender = status.sender.clone();
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
         // confirm a process that this node has already declared down.

@@ -151,8 +151,8 @@ impl Sweeper {
     /// node. A coordinator normally reports results along with later writes, but it sends this node no more
     /// writes of those keys. The method stops at the first write that is still pending.
     fn resolve_pending_writes(&self, has_moved_away: impl Fn(Key<'_>) -> bool) {
-        for coordinator in self.storage.unfinished.coordinators() {
-            let writes = self.storage.unfinished.of(&coordinator).all();
+        for coordinator in self.storage.pending.coordinators() {
+            let writes = self.storage.pending.of(&coordinator).all();
             for (_, write) in writes {
                 let key = write.key();
                 if has_moved_away(key) && !self.lookup.wait_for_write(key, write.version) {

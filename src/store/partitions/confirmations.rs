@@ -69,7 +69,7 @@ impl Confirmations {
         let mut quorum = self.quorum.lock();
         // A node that follows the consensus confirms nobody, because its votes ignore confirmations. The
         // snapshot is checked under the lock, so that a placement this node has just left is not confirmed.
-        self.view.agreement.standing().is_none()
+        self.view.agreement.lease_status().is_none()
             && self.view.is_latest(&routing)
             && quorum.confirm(self.view.clock_ms(), asked, &routing, &out_of_reach)
     }

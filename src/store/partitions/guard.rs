@@ -165,7 +165,7 @@ impl PartitionGuard {
 
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list
     /// that was logged last, and nothing is logged unless the list has changed.
-    pub fn tell_missing(&self, reported: &mut Vec<NodeId>) {
+    pub fn log_missing_members(&self, reported: &mut Vec<NodeId>) {
         let routing = self.view.routing();
         if routing.missing() != reported.as_slice() && Instant::now() >= self.search_deadline() {
             *reported = routing.missing().to_vec();

@@ -99,7 +99,7 @@ impl Scanner {
         if !page.unfinished.is_empty() {
             // Whether these keys have a value is known only when their writes have ended. This node waits for
             // the writes before it refuses, so that the caller's next attempt can succeed.
-            self.lookup.are_finished(&page.unfinished);
+            self.lookup.are_committed(&page.unfinished);
             return Err(refused("some of the keys have pending writes; try again"));
         }
         let listed = page.entries.into_iter().map(|(key, entry)| ListedKey {

@@ -79,7 +79,7 @@ impl ReplicaReceiver {
         if is_fenced() {
             return fenced_reply(self.view.routing().current().id());
         }
-        let mut pending = self.storage.unfinished.of(primary);
+        let mut pending = self.storage.pending.of(primary);
         let current = self.view.routing().current().id();
         // The sender may have been declared down since the first check, and the replays may already have
         // read its list. A write that was added after that would never be replayed.
@@ -150,7 +150,7 @@ impl ReplicaReceiver {
         self.check_own_write(key, version)?;
         if !write.must_keep {
             self.storage
-                .check_copy(key, &write.entry)
+                .check_replicated_write(key, &write.entry)
                 .map_err(rejected)?;
         } else if !write.outcome.is_undone {
             // When a network partition heals, the last writes of each side are replayed. Such a write may

@@ -26,13 +26,13 @@ const MAX_REPLAYS: usize = 10_000;
 pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec<Execution>) {
     let routing = view.routing();
     let may_replay = routing.may_replay();
-    for coordinator in storage.unfinished.coordinators() {
+    for coordinator in storage.pending.coordinators() {
         if !may_replay || !routing.is_gone(&coordinator) {
             continue;
         }
         // A write stays on the pending list until its replay ends, so it would otherwise be started twice.
         let in_progress = replays_in_progress(executions, &coordinator);
-        let pending_writes = storage.unfinished.of(&coordinator).all();
+        let pending_writes = storage.pending.of(&coordinator).all();
         for (sequence, pending) in pending_writes {
             if in_progress.contains(&sequence) || executions.len() >= MAX_REPLAYS {
                 continue;
@@ -47,13 +47,13 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
                 Orphan::Wait => (),
                 // The table holds no pending entry of the key, so there is nothing left to replay.
                 Orphan::Forget => {
-                    let mut list = storage.unfinished.of(&coordinator);
+                    let mut list = storage.pending.of(&coordinator);
                     list.remove(sequence, pending.version);
                 }
             }
         }
         // This removes the coordinator's list only if the list is empty.
-        storage.unfinished.forget(&coordinator);
+        storage.pending.forget(&coordinator);
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) fn on_superseded(
     // pending here and may be replayed again. Any other node would wait forever, so it ends the write here.
     if !routing.is_owner(routing.me(), replay.writes.key()) {
         // This node will not learn whether the write was skipped, so it must not keep the cached result.
-        dedup.leave_to_owners(replay.writes.key());
+        dedup.leave_to_replicas(replay.writes.key());
         end_replay(storage, &replay);
     }
     view.return_ticket(replay.writes.finish());
@@ -104,7 +104,7 @@ pub(super) fn end_replay(storage: &Storage, execution: &Execution) {
         // Both calls name the version, so that they do not affect a newer entry that has arrived meanwhile.
         let version = execution.writes.version();
         storage.table.finish(execution.writes.key(), version);
-        let mut list = storage.unfinished.of(coordinator);
+        let mut list = storage.pending.of(coordinator);
         list.remove(*sequence, version);
     }
 }

@@ -20,7 +20,7 @@ use crate::sys::Instant;
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resends stalled writes and runs replays until the store stops.
-pub(crate) fn finish_stalled_writes(view: &View, storage: &Storage, coordinator: &Coordinator) {
+pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator: &Coordinator) {
     let mut executions: Vec<Execution> = Vec::new();
     while !view.is_stopped() {
         // The counter is read before looking for work. If a write stalls after that, the counter changes

@@ -30,7 +30,7 @@ pub(crate) struct Storage {
     /// The keys that this node is writing as their primary.
     pub locks: KeyLocks,
     /// The writes that other nodes have replicated to this node and that must not be read yet.
-    pub unfinished: PendingWrites,
+    pub pending: PendingWrites,
     /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Table>,
     pub limits: StoreLimits,
@@ -111,7 +111,7 @@ impl Storage {
     ///
     /// # Errors
     /// Fails if the entry exceeds a size limit or the memory limit, or if the disk is full.
-    pub fn check_copy(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
+    pub fn check_replicated_write(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
         // A replica whose memory is full still accepts a deletion for which the primary had room.
         let mut used = if entry.is_tombstone() {
             0

@@ -131,7 +131,7 @@ impl Primary {
         for (index, request) in requests.iter().enumerate() {
             // An earlier attempt that is still running holds the key's lock. Waiting for that lock would
             // only delay the rest of the batch.
-            if self.dedup.recall(request) != WriteStatus::Running {
+            if self.dedup.look_up(request) != WriteStatus::Running {
                 let key = Key::new(&request.key);
                 by_key.entry(key).or_default().push(index);
             }

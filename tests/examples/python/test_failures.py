@@ -113,7 +113,7 @@ class FailureTest(Case):
     def test_a_silent_peer_is_given_up(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
             peer = f"127.0.0.1:{silent.getsockname()[1]}"
-            self.assertRaisesRegex(Unavailable, f"{peer} does not answer", Store, peer, timeout=0.2)
+            self.assertRaisesRegex(Unavailable, f"{peer} did not answer", Store, peer, timeout=0.2)
 
     @unittest.skipUnless(IS_LONG, "a long test")
     def test_a_short_timeout_leaves_time_for_a_second_attempt(self) -> None:

@@ -75,10 +75,10 @@ class StoreTest(Case):
 
     def test_what_is_wrong_is_named_and_writes_nothing(self) -> None:
         store: Any = Store(self.node("--bootstrap", "--max-value", "10"))
-        self.assertRaisesRegex(TypeError, "a key is str or bytes, not int: 7", store.get, 7)
-        self.assertRaisesRegex(TypeError, "a value is str or bytes, not NoneType", store.put, "a", None)
+        self.assertRaisesRegex(TypeError, "a key must be str or bytes, not int: 7", store.get, 7)
+        self.assertRaisesRegex(TypeError, "value must be str or bytes, not NoneType", store.put, "a", None)
         for listing in store.keys, store.items:
-            self.assertRaisesRegex(TypeError, "a prefix is str or bytes", listing, 1)
+            self.assertRaisesRegex(TypeError, "a prefix must be str or bytes", listing, 1)
         self.assertRaisesRegex(TypeError, "not one key", store.delete_many, "abc")
         self.assertRaisesRegex(TypeError, "ttl", store.put, "a", "", ttl="10m")
         self.assertRaisesRegex(TypeError, "if_version", store.put, "a", "", if_version="1")
@@ -91,7 +91,7 @@ class StoreTest(Case):
         names = ["a:9900", "b:1", "::1:9900", "::1:9900", "::1:2"]
         self.assertEqual(given_peers(["a, b:1", "::1", "[::1]", "[::1]:2"]), names)
         for wrong in ["a:", ":1", "a:0", "a:65536", "http://a:1", "a,,b"]:
-            self.assertRaisesRegex(ValueError, "is no peer", given_peers, [wrong])
+            self.assertRaisesRegex(ValueError, "invalid peer", given_peers, [wrong])
 
     def test_a_store_is_found_among_the_nodes_of_this_host(self) -> None:
         names = [self.node("--bootstrap", program=program) for program in ("location", "storeserver")]
@@ -113,10 +113,10 @@ class StoreTest(Case):
         store = Store(node, tls=Tls(*files("client")))
         store["b"] = "banana"
         self.assertEqual(pickle.loads(pickle.dumps(store))["b"], b"banana")
-        self.assertRaisesRegex(Unavailable, "--http port.*if it has TLS", Store, node)
+        self.assertRaisesRegex(Unavailable, "--http port.*if the node uses TLS", Store, node)
         self.assertRaisesRegex(
             Unavailable, "without TLS", Store, self.node("--bootstrap"), tls=Tls(cert, key, ca)
         )
         cert, key, _ = files("client")
         for distrusting in Tls(cert, key, ca=cert), ssl.create_default_context(cafile=ca):
-            self.assertRaisesRegex(Unavailable, "no trust", Store, node, tls=distrusting)
+            self.assertRaisesRegex(Unavailable, "trusted TLS connection", Store, node, tls=distrusting)

@@ -44,7 +44,7 @@ class WorkTest(Case):
         self.assertEqual(network.share_of(KEYS), KEYS, "both are on this host")
         self.assertEqual(network.share_of(KEYS, first, tags={"gpu": "yes"}), KEYS)
         self.assertRaisesRegex(Unavailable, "tags", network.share_of, KEYS, tags={"gpu": "no"})
-        self.assertRaisesRegex(Unavailable, "no member is at", network.share_of, KEYS, "127.0.0.1:1")
+        self.assertRaisesRegex(Unavailable, "has no member at", network.share_of, KEYS, "127.0.0.1:1")
         own, others = network.share_of(KEYS, second), network.share_of(KEYS, first)
         followed = network.follow(KEYS, second.replace("127.0.0.1", "localhost"))
         self.assertEqual(list(islice(followed, len(own))), own)

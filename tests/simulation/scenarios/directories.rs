@@ -42,7 +42,10 @@ fn a_directory_that_was_cut_off_for_an_hour_after_its_start_offers_nothing() {
         scene.resume(other);
         scene.heal();
         scene.settle();
-        assert!(!has_logged(owner, "it offers them"));
+        assert!(!has_logged(
+            owner,
+            "because all other known replicas are gone"
+        ));
     });
 }
 
@@ -103,7 +106,10 @@ fn an_old_directory_that_is_forced_offers_nothing_to_the_restore_of_others() {
         scene.black_out();
         scene.start_with(old, "--force-bootstrap");
         scene.settle();
-        assert!(!has_logged(old, "restored from its disks"));
+        assert!(!has_logged(
+            old,
+            "is being restored from its data directories"
+        ));
     });
 }
 

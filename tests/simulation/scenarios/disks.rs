@@ -232,7 +232,7 @@ fn of_two_nodes_only_the_one_that_ended_last_serves_alone() {
         end(&scene, last);
         scene.start_with(first, "");
         sleep(ms(5_000));
-        assert!(has_logged(first, "waits for more of its members") && scene.read(first).is_none());
+        assert!(has_logged(first, "is waiting for more members") && scene.read(first).is_none());
         scene.kill(first);
         scene.start_with(last, "");
         scene.finish();

@@ -33,7 +33,7 @@ fn a_signal_ends_a_node_that_reads_its_directory_or_waits_for_a_peer() {
         for host in 1..=3 {
             scene.interrupt(host);
             sleep(ms(100));
-            assert!(scene.end(host) == Some(0) && has_logged(host, "ended before it had joined"));
+            assert!(scene.end(host) == Some(0) && has_logged(host, "stopped before it had joined"));
         }
         scene.set_disk(reads, Health::Good);
         scene.start(reads);
@@ -60,7 +60,7 @@ fn the_last_node_says_how_many_keys_end_with_it() {
         let (scene, [first, last]) = Scene::of("");
         scene.leave(first);
         scene.interrupt(last);
-        assert_ends(&scene, last, 0, "lost with it: 2 keys");
+        assert_ends(&scene, last, 0, "the cluster has lost 2 keys");
     });
 }
 
@@ -71,8 +71,8 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
         scene.kill(dies);
         sleep(ms(1_500));
         scene.start(3);
-        assert_ends(&scene, 3, 3, "is leaving its network");
-        assert_ends(&scene, leaves, 0, "lost with it: 2 keys");
+        assert_ends(&scene, 3, 3, "is leaving its cluster");
+        assert_ends(&scene, leaves, 0, "the cluster has lost 2 keys");
     });
 }
 
@@ -101,8 +101,14 @@ fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
         cluster.start_with(1, "--bootstrap --replicas 2 --on-split stop");
         cluster.settle();
         for (option, words) in [
-            ("--replicas 3", "keeps 2 copies of each key, not 3"),
-            ("--on-split continue", "has --on-split stop: start with"),
+            (
+                "--replicas 3",
+                "keeps 2 replicas of each key, but this node requires 3",
+            ),
+            (
+                "--on-split continue",
+                "uses --on-split stop. Start this node with",
+            ),
         ] {
             cluster.start_with(2, &format!("-h {} {option}", location(1)));
             assert_ends(&cluster, 2, 2, words);

@@ -119,7 +119,10 @@ fn a_load_names_a_line_that_was_cut_off_or_refused() {
         Cluster::of(1, "--max-value 5");
         let ring = RingClient::connect(&location(1)).unwrap();
         load(&ring, "10\tval");
-        assert!(has_logged(kernel::host(), "of the key 10, has no newline"));
+        assert!(has_logged(
+            kernel::host(),
+            "(key 10) does not end with a newline"
+        ));
         let input = lines("value") + "70\ttoo long\n";
         let stopped = load::load(&ring, input.as_bytes(), &Progress::of(None));
         assert_eq!(stopped.unwrap_err().line, 61);

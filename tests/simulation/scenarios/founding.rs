@@ -77,7 +77,10 @@ fn two_networks_stay_apart_when_an_address_is_taken_by_a_node_of_the_other_one()
         cluster.start_with(2, "--bootstrap");
         cluster.start_with(3, &peers(&[2]));
         sleep(ms(8_000));
-        assert!(has_logged(1, "is of another network: diststore.Store/"));
+        assert!(has_logged(
+            1,
+            "belongs to another cluster: diststore.Store/"
+        ));
         client(1).put(b"key", b"one").unwrap();
         client(3).put(b"key", b"two").unwrap();
         let values = [1, 2].map(|host| client(host).get(b"key").unwrap().unwrap());

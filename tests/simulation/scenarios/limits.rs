@@ -136,7 +136,7 @@ fn a_put_that_has_no_room_to_wait_leaves_the_earlier_one_of_its_key() {
             })
             .unwrap();
         }
-        assert!(has_logged(1, "too many puts wait"));
+        assert!(has_logged(1, "too many puts are already waiting"));
         cluster.start(2);
         cluster.settle();
         assert!(eventually(ms(5_000), || client(1).get(b"a").unwrap() == Some(vec![0])));

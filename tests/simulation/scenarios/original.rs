@@ -304,7 +304,10 @@ fn what_could_not_be_handed_over_is_counted_and_is_a_failure() {
         kernel::stop(join_original(&scene).process);
         scene.interrupt(ours);
         assert_eq!(scene.wait_for_end(ours), 4);
-        assert!(has_logged(ours, "not handed over and lost: 2 keys"));
+        assert!(has_logged(
+            ours,
+            "lost 2 keys that could not be handed over"
+        ));
     });
 }
 

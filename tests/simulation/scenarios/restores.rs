@@ -88,7 +88,7 @@ fn nodes_that_ended_in_their_first_join_serve_only_by_force_and_then_what_they_h
         scene.heal();
         (2..=3).for_each(|host| scene.start_with(host, &format!("-h {}", location(5 - host))));
         sleep(ms(4_000));
-        assert!(has_logged(2, "ended while it joined") && scene.read(2).is_none());
+        assert!(has_logged(2, "exited during its first join") && scene.read(2).is_none());
         scene.kill(3);
         scene.start_with(3, &format!("-h {} --force-bootstrap", location(2)));
         scene.finish();

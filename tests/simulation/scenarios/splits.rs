@@ -220,7 +220,10 @@ fn keys_whose_copies_are_all_on_the_smaller_side_are_refused_and_return() {
             workload.judge().swap(&client(1), key, None).is_ok()
         });
         assert!(served.contains(&true) && served.contains(&false));
-        assert!(has_logged(1, "keys may have all their copies out of reach"));
+        assert!(has_logged(
+            1,
+            "all replicas of some keys may be unreachable"
+        ));
         if cluster.has_disks() {
             cluster.cut_power(3);
             cluster.start(3);
@@ -258,7 +261,7 @@ fn after_most_members_have_lost_their_memory_only_an_operator_goes_on() {
         (1..=3).for_each(|host| assert_waits(host, 2));
         assert_eq!(stats(1).unwrap().silent.unwrap().len(), 2);
         (2..=3).for_each(|host| cluster.declare_gone(host));
-        assert!(has_logged(1, "what only that member holds is lost"));
+        assert!(has_logged(1, "Keys that only this member holds are lost"));
         heal_and_finish(&cluster, workload);
     });
 }
@@ -292,7 +295,10 @@ fn a_forced_start_that_is_paused_declares_no_running_member_gone() {
         sleep(ms(2_500));
         scene.resume(forced);
         sleep(ms(500));
-        assert!(!has_logged(forced, "what only that member holds is lost"));
+        assert!(!has_logged(
+            forced,
+            "Keys that only this member holds are lost"
+        ));
         scene.finish();
     });
 }

@@ -28,7 +28,7 @@ class Iface(object):
 
     def service_types(self):
         """
-        The service's type and those that it extends, base first.
+        Returns the type of the service and the types that it extends, with the base type first.
 
         """
         pass
@@ -99,7 +99,7 @@ class Client(Iface):
 
     def service_types(self):
         """
-        The service's type and those that it extends, base first.
+        Returns the type of the service and the types that it extends, with the base type first.
 
         """
         self.send_service_types()

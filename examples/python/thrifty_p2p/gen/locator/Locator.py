@@ -52,7 +52,8 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def get_node(self, key):
         """
-        The key's bytes are hashed as they are; on the wire `binary` is the original's `string`.
+        Returns the owner of a key. The bytes of the key are hashed unchanged. The original interface
+        declares the key as `string`, which is the same as `binary` on the wire.
 
         Parameters:
          - key
@@ -62,7 +63,8 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def exchange(self, gossip):
         """
-        Heartbeat, gossip and anti-entropy in one: the reply holds corrections, changes and the callee's digest.
+        Exchanges membership records. This one call serves as heartbeat, gossip and anti-entropy. The
+        reply holds corrections to the caller's records, recent changes, and the node's digest.
 
         Parameters:
          - gossip
@@ -72,14 +74,15 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def members(self):
         """
-        Every record of the callee, which learns nothing. For programs that show the network.
+        Returns all member records of the node without changing them. Meant for status tools.
 
         """
         pass
 
     def ping_req(self, location):
         """
-        Does the callee reach that location now? An indirect probe before a member is suspected.
+        Returns true if the node can reach `location` right now. A caller uses this as an indirect
+        probe before it suspects a member.
 
         Parameters:
          - location
@@ -89,9 +92,10 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def tunnel(self, location):
         """
-        Makes the connection one to that member, of which the callee copies all bytes in both
-        directions, for a caller whose own link to the member is cut. After `false` it stays what it
-        was: the callee does not know the member, cannot reach it, or (without TLS) is on its host.
+        Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
+        that member directly. After returning true, the node relays all bytes in both directions.
+        Returns false, and leaves the connection as it was, if the node does not know the member, cannot
+        reach it, or (without TLS) runs on the same host as the member.
 
         Parameters:
          - location
@@ -101,8 +105,9 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def declare_gone(self, location):
         """
-        An operator declares a member gone that is down, and does not reply that its process has
-        ended: it never returns with what it held. False if the callee knows no such member.
+        Lets an operator declare that a down member is gone for good, when there is no proof that its
+        process has exited. The operator promises that the member will never return with its data.
+        Returns false if the node knows no such member.
 
         Parameters:
          - location
@@ -112,8 +117,10 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def events(self, after, timeout_ms):
         """
-        The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
-        there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
+        Returns the events whose sequence numbers are greater than `after`. A node keeps its latest
+        1,000 events. Pass 0 to get all of them, or a negative number to get only `last`. If there is no
+        new event, the call waits for up to `timeout_ms`, but at most 30 s. It fails if 256 callers are
+        already waiting.
 
         Parameters:
          - after
@@ -124,7 +131,7 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
 
     def network_time(self):
         """
-        The callee's clocks. Nodes of earlier releases do not know the method.
+        Returns the node's clocks. Nodes of earlier releases may not know this method.
 
         """
         pass
@@ -214,7 +221,8 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def get_node(self, key):
         """
-        The key's bytes are hashed as they are; on the wire `binary` is the original's `string`.
+        Returns the owner of a key. The bytes of the key are hashed unchanged. The original interface
+        declares the key as `string`, which is the same as `binary` on the wire.
 
         Parameters:
          - key
@@ -248,7 +256,8 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def exchange(self, gossip):
         """
-        Heartbeat, gossip and anti-entropy in one: the reply holds corrections, changes and the callee's digest.
+        Exchanges membership records. This one call serves as heartbeat, gossip and anti-entropy. The
+        reply holds corrections to the caller's records, recent changes, and the node's digest.
 
         Parameters:
          - gossip
@@ -282,7 +291,7 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def members(self):
         """
-        Every record of the callee, which learns nothing. For programs that show the network.
+        Returns all member records of the node without changing them. Meant for status tools.
 
         """
         self.send_members()
@@ -312,7 +321,8 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def ping_req(self, location):
         """
-        Does the callee reach that location now? An indirect probe before a member is suspected.
+        Returns true if the node can reach `location` right now. A caller uses this as an indirect
+        probe before it suspects a member.
 
         Parameters:
          - location
@@ -346,9 +356,10 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def tunnel(self, location):
         """
-        Makes the connection one to that member, of which the callee copies all bytes in both
-        directions, for a caller whose own link to the member is cut. After `false` it stays what it
-        was: the callee does not know the member, cannot reach it, or (without TLS) is on its host.
+        Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
+        that member directly. After returning true, the node relays all bytes in both directions.
+        Returns false, and leaves the connection as it was, if the node does not know the member, cannot
+        reach it, or (without TLS) runs on the same host as the member.
 
         Parameters:
          - location
@@ -382,8 +393,9 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def declare_gone(self, location):
         """
-        An operator declares a member gone that is down, and does not reply that its process has
-        ended: it never returns with what it held. False if the callee knows no such member.
+        Lets an operator declare that a down member is gone for good, when there is no proof that its
+        process has exited. The operator promises that the member will never return with its data.
+        Returns false if the node knows no such member.
 
         Parameters:
          - location
@@ -417,8 +429,10 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def events(self, after, timeout_ms):
         """
-        The events after that number, of the last 1,000. 0: all of them. Negative: none, but `last`. If
-        there are none, waits for one, for that time, for 30 s at most. An error if 256 callers wait.
+        Returns the events whose sequence numbers are greater than `after`. A node keeps its latest
+        1,000 events. Pass 0 to get all of them, or a negative number to get only `last`. If there is no
+        new event, the call waits for up to `timeout_ms`, but at most 30 s. It fails if 256 callers are
+        already waiting.
 
         Parameters:
          - after
@@ -454,7 +468,7 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
 
     def network_time(self):
         """
-        The callee's clocks. Nodes of earlier releases do not know the method.
+        Returns the node's clocks. Nodes of earlier releases may not know this method.
 
         """
         self.send_network_time()

@@ -19,7 +19,7 @@ all_structs = []
 
 class Status(TBase):
     """
-    The state of a member. At an equal incarnation a later value supersedes an earlier one.
+    The state of a member. If two records have the same incarnation, the higher status wins.
 
     """
     ALIVE = 0
@@ -44,7 +44,7 @@ class Status(TBase):
 
 class EventKind(TBase):
     """
-    What has happened to a member, as the callee of `events` has seen it.
+    The kinds of membership events that `events` returns, as seen by the node that was called.
 
     """
     JOINED = 0
@@ -84,7 +84,7 @@ class EventKind(TBase):
 
 class TimeSource(TBase):
     """
-    Where a node has its time from. A node takes the time of a peer with a later source.
+    Where a node got its time from. A node adopts the time of a peer whose source has a higher value.
 
     """
     HOST = 0
@@ -106,7 +106,7 @@ class TimeSource(TBase):
 
 class Location(TBase):
     """
-    Where a node is reached. The port's 16 bits are those of an unsigned number.
+    The address and port of a node. Read the 16 bits of `port` as an unsigned number.
 
     Attributes:
      - address
@@ -127,19 +127,23 @@ class Location(TBase):
 
 class Member(TBase):
     """
-    One node's record of one location. Records merge by the larger (incarnation, status).
+    What one node knows about one member. When two records of the same location are merged, the
+    record with the larger (incarnation, status) wins.
 
     Attributes:
      - location
-     - incarnation: Raised by the member itself, when it starts and when it refutes a suspicion.
+     - incarnation: The version of the record. The member raises it when it starts and when it refutes a
+    suspicion.
      - status
-     - generation: The incarnation with which the process became a member. Changed by a restart and by a
-    return after being declared down, not by refuting a suspicion. 0 for a legacy node.
-     - tags: What its operator says about it, such as its `zone`: at most 4 KiB in all. Set by the member
-    itself, and the same for all its life. A legacy node has none.
-     - forget_in: In how many milliseconds the sender forgets a member that is gone. Who learns of it here
-    forgets it at the same time.
-     - has_ended: It is DOWN, and its process is known to have ended. Otherwise it may be running.
+     - generation: The incarnation with which the process became a member. It changes when the process restarts
+    or returns after being declared down, but not when it refutes a suspicion. It is 0 for a
+    legacy node.
+     - tags: Labels that the operator gave the member, such as its `zone`, at most 4 KiB in total. The
+    member sets its own tags, and they do not change while it runs. A legacy node has no tags.
+     - forget_in: For a member that is down or has left: the milliseconds until the sender deletes this record.
+    A receiver that did not have the record yet deletes it at the same time.
+     - has_ended: True if the member is DOWN and its process is known to have exited. Otherwise a DOWN member
+    may still be running.
 
     """
 
@@ -166,18 +170,20 @@ class Member(TBase):
 
 class Gossip(TBase):
     """
-    The state that one node sends another about the members of its network.
+    The membership information that one node sends to another.
 
     Attributes:
      - sender
-     - network: The service type, a slash and the network's id. A node that joins has no slash and no id yet,
-    and takes those of its peer. Networks of different names do not merge.
-     - membership_digest: A sum over all live records, independent of their order: equal digests, equal rings.
-     - members: Recent changes, corrections, or every record of the sender.
-     - full: In a request: `members` is everything the sender knows; reply with the rest.
-     - learned: In a reply: the request changed the sender's table.
-     - joins: In the reply to `members`: the peer through which the sender is joining. It has not joined
-    yet, and nobody joins through it.
+     - network: The cluster name: the service type, a slash and the cluster id. A node that is still joining
+    may send only the service type, and then adopts the id of its peer. Clusters with different
+    names do not merge.
+     - membership_digest: The sum of the hashes of all live members' records. Nodes with equal digests have equal rings.
+     - members: Recent changes, corrections to the receiver's records, or all records of the sender.
+     - full: True in a request if `members` holds all records of the sender. The reply then holds the
+    records that the sender lacks.
+     - learned: True in a reply if the request changed the member table of the replying node.
+     - joins: Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
+    through which the sender is trying to join. Other nodes do not join through such a sender.
 
     """
 
@@ -204,16 +210,17 @@ class Gossip(TBase):
 
 class Event(TBase):
     """
-    An event.
+    A membership event.
 
     Attributes:
-     - sequence: One more than that of the event before. Numbers of other nodes and processes differ.
-     - at: When the callee logged it, in milliseconds since 1970.
+     - sequence: The sequence number, which grows by one with each event. Numbers from different nodes or
+    processes cannot be compared.
+     - at: The time at which the node logged the event, in milliseconds since 1970.
      - kind
      - location
-     - tags: Of a member that was added or removed, or has restarted, its tags.
-     - moved: The share of all keys that have another owner, from 0 to 1.
-     - text: The line of the callee's log.
+     - tags: The member's tags, if the member was added or removed, has restarted, or has new tags.
+     - moved: For RING_CHANGED: the fraction of all keys that have a new owner, from 0 to 1.
+     - text: The event as a line of the node's log.
 
     """
 
@@ -240,12 +247,12 @@ class Event(TBase):
 
 class Events(TBase):
     """
-    The events after a number.
+    The reply to `events`.
 
     Attributes:
      - events
-     - last: The number of the last event: what to ask for next.
-     - is_gap: Some are missing: ask for the `members`.
+     - last: The sequence number of the latest event. Pass it as `after` in the next call.
+     - is_gap: True if some of the requested events are not available. Call `members` for the current state.
 
     """
 
@@ -267,12 +274,12 @@ class NetworkTime(TBase):
     The clocks of a node, in milliseconds since 1970.
 
     Attributes:
-     - network: As in `Gossip`.
+     - network: The cluster name, as in `Gossip`.
      - source
-     - time: The time of incarnations and versions. It began as the first node's date, and ignores steps
-    of wall clocks.
-     - earliest: With the source DISK: a time that some node has seen pass.
-     - date: The wall clock of its host.
+     - time: The cluster time, on which incarnations and versions are based. It started as the wall-clock
+    time of the first node, and is not affected when a wall clock is set forward or back.
+     - earliest: If the source is DISK: a lower bound for the cluster time, which some node has already seen.
+     - date: The wall-clock time of the node's host.
 
     """
 
