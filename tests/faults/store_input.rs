@@ -228,7 +228,7 @@ fn an_implausible_copy_is_rejected_and_not_kept() {
         ("is not a valid version", copy(key.clone(), 5, i64::MAX)),
         ("without a key", copy(None, 5, now)),
         ("a value of 1001 bytes", copy(key, 1001, now)),
-        ("a key of 65532 bytes", copy(Some(vec![0; 65_532]), 5, now)),
+        ("the key has 65532 bytes", copy(Some(vec![0; 65_532]), 5, now)),
     ];
     let valid = copy(Some(b"kept".to_vec()), 5, now);
     for (reason, forgery) in forgeries {
@@ -291,8 +291,8 @@ fn a_call_for_another_placement_or_another_primary_is_refused() {
 fn a_write_beyond_a_limit_is_refused_and_an_empty_one_is_accepted() {
     let target = Target::start(&["--max-value", "1000"]);
     let long = vec![b'k'; 65_532];
-    target.refuses("a key of 65532 bytes", |c| c.write(long.clone(), vec![]));
-    target.refuses("a key of 65532 bytes", |c| c.unset(long.clone()));
+    target.refuses("the key has 65532 bytes", |c| c.write(long.clone(), vec![]));
+    target.refuses("the key has 65532 bytes", |c| c.unset(long.clone()));
     target.refuses("a value of 1001 bytes", |c| {
         c.write(b"key".to_vec(), vec![0; 1001])
     });
@@ -320,7 +320,7 @@ fn a_lost_put_logs_one_short_line_whatever_its_key() {
     put(b"forged\n[2009-01-01T00:00:00Z ERROR] no such line".to_vec());
     put(vec![b'k'; 1024 * 1024]);
     target.node().wait_for("the put of");
-    target.node().wait_for("a key of 1048576 bytes");
+    target.node().wait_for("the key has 1048576 bytes");
     for line in target.node().lines() {
         assert!(line.len() < 1000, "a line of {} bytes", line.len());
         assert!(!line.starts_with("[2009"), "a line that a client wrote");

@@ -257,7 +257,7 @@ fn an_endless_line_is_rejected_after_its_maximum_length() {
     let written = writer.join().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", stderr(&output));
     assert!(
-        stderr(&output).contains("line 1: longer than"),
+        stderr(&output).contains("line 1: the line is longer than"),
         "{}",
         stderr(&output)
     );
