@@ -227,8 +227,11 @@ fn an_implausible_copy_is_rejected_and_not_kept() {
         ("is not a valid version", copy(key.clone(), 5, i64::MIN)),
         ("is not a valid version", copy(key.clone(), 5, i64::MAX)),
         ("without a key", copy(None, 5, now)),
-        ("a value of 1001 bytes", copy(key, 1001, now)),
-        ("the key has 65532 bytes", copy(Some(vec![0; 65_532]), 5, now)),
+        ("the value has 1001 bytes", copy(key, 1001, now)),
+        (
+            "the key has 65532 bytes",
+            copy(Some(vec![0; 65_532]), 5, now),
+        ),
     ];
     let valid = copy(Some(b"kept".to_vec()), 5, now);
     for (reason, forgery) in forgeries {
@@ -293,7 +296,7 @@ fn a_write_beyond_a_limit_is_refused_and_an_empty_one_is_accepted() {
     let long = vec![b'k'; 65_532];
     target.refuses("the key has 65532 bytes", |c| c.write(long.clone(), vec![]));
     target.refuses("the key has 65532 bytes", |c| c.unset(long.clone()));
-    target.refuses("a value of 1001 bytes", |c| {
+    target.refuses("the value has 1001 bytes", |c| {
         c.write(b"key".to_vec(), vec![0; 1001])
     });
     target

@@ -1,4 +1,4 @@
-//! Whole nodes and clients, as they ship, in a world that follows from a seed.
+//! Whole nodes and clients, as they ship, in a scenario that follows from a seed.
 //!
 //! | module | what it is |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
-//! | `worlds` | the tests |
+//! | `scenarios` | the tests |
 //!
 //! The guide's page on the simulator tells how to repeat a run.
 

@@ -1,4 +1,4 @@
-//! `simulate`: runs a world under seeds, each in a process of its own.
+//! `simulate`: runs a scenario under seeds, each in a process of its own.
 //!
 //! Killed nodes leave their threads and memory behind, so the test program starts itself again for each
 //! seed. A panic of any thread ends that process, and its output is the story of the run.
@@ -51,19 +51,19 @@ fn number(variable: &str) -> Option<u64> {
     Some(env::var(variable).ok()?.parse().expect(variable))
 }
 
-/// Runs a world under so many seeds, unless variables choose others. Must be all that its test does.
-pub fn simulate(seeds: u64, world: impl FnOnce()) {
-    simulate_seeds(seeds, |_| world());
+/// Runs a scenario under so many seeds, unless variables choose others. Must be all that its test does.
+pub fn simulate(seeds: u64, scenario: impl FnOnce()) {
+    simulate_seeds(seeds, |_| scenario());
 }
 
-/// The same for a world that takes its cases in turn, by the seed.
-pub fn simulate_seeds(seeds: u64, world: impl FnOnce(u64)) {
+/// The same for a scenario that takes its cases in turn, by the seed.
+pub fn simulate_seeds(seeds: u64, scenario: impl FnOnce(u64)) {
     let only = number("SIMULATION_SEED");
     let first = number("SIMULATION_FIRST").unwrap_or(0);
     let count = seeds * number("SIMULATION_TIMES").unwrap_or(1);
     let runs = runs(
         only.map_or(first..first + count, |seed| seed..seed + 1),
-        world,
+        scenario,
     );
     let broken: Vec<&Run> = runs.iter().filter(|run| run.is_broken).collect();
     if let Some(told) = broken.first().copied().or(only.and(runs.first())) {
@@ -81,11 +81,11 @@ pub fn simulate_seeds(seeds: u64, world: impl FnOnce(u64)) {
     }
 }
 
-/// The runs of a world, in the order of their seeds. In a child process it runs the world and exits.
-pub fn runs(seeds: Range<u64>, world: impl FnOnce(u64)) -> Vec<Run> {
+/// The runs of a scenario, in the order of their seeds. In a child process it runs the scenario and exits.
+pub fn runs(seeds: Range<u64>, scenario: impl FnOnce(u64)) -> Vec<Run> {
     if let Ok(child) = env::var(CHILD) {
         let (seed, cpu) = child.split_once(' ').unwrap();
-        run_here(seed.parse().unwrap(), cpu.parse().unwrap(), world);
+        run_here(seed.parse().unwrap(), cpu.parse().unwrap(), scenario);
     }
     let (seeds, test) = (seeds.collect::<Vec<_>>(), test_name());
     let parallel = thread::available_parallelism().map_or(1, usize::from);
@@ -146,7 +146,7 @@ fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
     }
 }
 
-fn run_here(seed: u64, cpu: usize, world: impl FnOnce(u64)) -> ! {
+fn run_here(seed: u64, cpu: usize, scenario: impl FnOnce(u64)) -> ! {
     let mut cpus = CpuSet::new();
     cpus.set(cpu).unwrap();
     sched_setaffinity(Pid::from_raw(0), &cpus).unwrap();
@@ -160,7 +160,7 @@ fn run_here(seed: u64, cpu: usize, world: impl FnOnce(u64)) -> ! {
     }));
     kernel::boot(seed);
     story::begin();
-    world(seed);
+    scenario(seed);
     story::check_consensus();
     let ((steps, trace), time) = (kernel::trace(), kernel::now().as_secs());
     eprintln!("{time} virtual seconds, {steps} steps, trace {trace:016x}");

@@ -1,4 +1,4 @@
-//! The story of a run: what the world did and what the nodes logged, by virtual time and host.
+//! The story of a run: what the scenario did and what the nodes logged, by virtual time and host.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -68,7 +68,7 @@ impl Log for Story {
         }
         let (host, line) = (kernel::host(), record.args().to_string());
         let who = if host == 0 {
-            "WORLD".into()
+            "SCENE".into()
         } else {
             format!(".{host}")
         };

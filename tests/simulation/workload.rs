@@ -1,6 +1,6 @@
 //! `Workload`: clients of both kinds that make every kind of call, on few keys, before a judge.
 //!
-//! Calls cost real time and quiet seconds hardly any. So the clients are slow, except when the world is
+//! Calls cost real time and quiet seconds hardly any. So the clients are slow, except when the scenario is
 //! about to do something and while nodes tell each other of a rebalance.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};

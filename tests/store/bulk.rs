@@ -273,7 +273,7 @@ fn a_line_that_the_store_refuses_is_reported_by_its_number() {
     let error = stderr(&output);
     assert_eq!(output.status.code(), Some(4), "{error}");
     assert!(error.contains("line 3001: "), "{error}");
-    let reason = "a value of 201 bytes; at most 200 are accepted";
+    let reason = "the value has 201 bytes; at most 200 are accepted";
     assert!(error.contains(reason), "{error}");
     let stored = pairs_of(&done(run("storedump", &["-h", node.at()])));
     let count = format!("; stored {} pairs", stored.len());

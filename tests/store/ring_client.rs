@@ -174,7 +174,7 @@ fn a_refused_write_does_not_fail_others_in_its_batch() {
                         let refused = client.put(&key, &[0; 101]).unwrap_err();
                         assert!(refused.is_refused(), "{refused}");
                         let reason = refused.to_string();
-                        let expected = "a value of 101 bytes; at most 100 are accepted";
+                        let expected = "the value has 101 bytes; at most 100 are accepted";
                         assert!(reason.contains(expected), "{reason}");
                     } else {
                         client.put(&key, &key).unwrap();

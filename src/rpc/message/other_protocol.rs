@@ -155,7 +155,7 @@ mod tests {
             &mut TCompactInputProtocol::new(&compact[..]),
             COMPACT_BUFFERED,
         );
-        assert!(answer(b"GET / HTTP/1.1").unwrap().ends_with(b"expected\n"));
+        assert!(answer(b"GET / HTTP/1.1").unwrap().ends_with(b"got HTTP\n"));
         for length in 0..binary.len() {
             assert_eq!(answer(&binary[..length]), None, "cut at {length}");
         }

@@ -79,8 +79,10 @@ impl ReadForwarder {
     }
 
     /// Sends each request to its replica, batched with the requests of other threads, and returns the replies in
-    /// the same order. A reply is None if the replica refused the read, or if the call failed for a reason other
-    /// than an unreachable replica. Blocks like [`Batcher::call`].
+    /// the same order. Blocks like [`Batcher::call`].
+    ///
+    /// If a replica cannot be reached, its replies are `ReadReply::Unreachable`. If it refuses a read, or the
+    /// call fails in any other way, the reply is None.
     pub fn read(&self, requests: Vec<(Location, ReadRequest)>) -> Vec<Option<ReadReply>> {
         self.calls.call(requests)
     }

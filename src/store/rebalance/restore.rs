@@ -79,8 +79,8 @@ impl Rebalance {
         self.is_forced() || self.statuses.values().any(|status| status.is_forced)
     }
 
-    /// Returns true if this node has saved everything that it must save before it reports that it is synced.
-    /// A member with a data directory must have recorded that the directory holds this process's keys.
+    /// Returns true if the data directory is ready for the `Synced` phase, or if there is no data directory.
+    /// The directory of a member is ready once it records that it holds the keys of this process.
     pub(super) fn may_be_synced(&self) -> bool {
         let Some(storage) = &self.storage else {
             return true;
@@ -88,9 +88,11 @@ impl Rebalance {
         !self.current().contains(&self.me) || storage.saved.processes.contains(&self.me)
     }
 
-    /// Returns true if this node has saved everything that it must save before it switches. A node with a
-    /// data directory must have saved the current placement. An empty placement is never saved, because a
-    /// restore from it would not wait for any member.
+    /// Returns true if the data directory is ready for reads to switch to the current placement, or if there is
+    /// no data directory. The directory is ready once it records that placement.
+    ///
+    /// An empty placement is never recorded. A cluster that restarted from it would wait for no member, and
+    /// so could start without the members that hold its keys.
     pub(super) fn may_switch(&self) -> bool {
         self.storage.is_none() || self.current().is_empty() || self.has_saved_current()
     }

@@ -1,5 +1,5 @@
 //! The simulated kernel of all hosts: processes, threads, clocks, disks and a network, from one seed. It
-//! knows nothing of the store. This file has what a world can do with it.
+//! knows nothing of the store. This file has what a scenario can do with it.
 
 mod calls;
 mod chance;

@@ -1,4 +1,4 @@
-//! `Trap`: preempts threads before a chosen lock, for as long as a world wants.
+//! `Trap`: preempts threads before a chosen lock, for as long as a scenario wants.
 
 use std::sync::Mutex;
 use std::time::Duration;

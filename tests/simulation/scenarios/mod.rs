@@ -1,4 +1,4 @@
-//! The worlds. Each test is one, and runs under several seeds.
+//! The scenarios. Each test is one, and runs under several seeds.
 
 mod clients;
 mod clocks;

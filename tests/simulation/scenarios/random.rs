@@ -50,7 +50,7 @@ enum Fault {
 /// After these the others may go on without a node.
 const LOSSES: [Fault; 7] = [Kill, PowerOff, Hang, Sleep, Swap, Isolate, FailDisk];
 
-struct World {
+struct Scenario {
     cluster: Cluster,
     workload: Workload,
     replicas: usize,
@@ -67,7 +67,7 @@ fn run(seed: u64, options: &str, faults: &[Fault]) {
     let last_episode = ms(4_000 + 800 * growth as u64);
     let cluster = Cluster::of(nodes, &format!("--replicas {replicas} {options}"));
     let has_skew = faults.contains(&Clock);
-    let mut world = World {
+    let mut scenario = Scenario {
         workload: Workload::start(&cluster, ms(if has_skew { 200 } else { 0 })),
         members: cluster.running(),
         cluster,
@@ -76,17 +76,17 @@ fn run(seed: u64, options: &str, faults: &[Fault]) {
     };
     while now() < last_episode {
         for _ in 0..=below(4) {
-            world.strike(any(faults));
+            scenario.strike(any(faults));
             sleep(up_to(any(&[1, 30, 300, 1_500, 6_000])));
         }
-        world.repair();
+        scenario.repair();
         sleep(up_to(14_000));
     }
     sleep(ms(28_000).saturating_sub(now()));
-    world.workload.finish(&world.cluster);
+    scenario.workload.finish(&scenario.cluster);
 }
 
-impl World {
+impl Scenario {
     /// The nodes that have had one of these faults in this episode.
     fn hit_by(&self, faults: &[Fault]) -> Vec<Host> {
         let hit = self.hit.iter().filter(|(fault, _)| faults.contains(fault));

@@ -10,7 +10,7 @@ use crate::workload::Workload;
 
 #[test]
 fn a_seed_gives_the_same_run_every_time_and_another_seed_another() {
-    let world = |seed: u64| {
+    let scenario = |seed: u64| {
         let mut cluster = Cluster::of(3, ["--data", DATABASE][seed as usize % 2]);
         let workload = Workload::start(&cluster, Duration::ZERO);
         workload.rush();
@@ -22,7 +22,7 @@ fn a_seed_gives_the_same_run_every_time_and_another_seed_another() {
         cluster.interrupt(1);
         workload.finish(&cluster);
     };
-    let (first, second) = (runs(0..2, world), runs(0..2, world));
+    let (first, second) = (runs(0..2, scenario), runs(0..2, scenario));
     for (first, second) in first.iter().zip(&second) {
         assert!(!first.is_broken, "{}", first.story);
         assert_eq!(first.story, second.story);
