@@ -13,9 +13,10 @@ import os
 import re
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import NotRequired, TypedDict
+
+import tomllib
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
@@ -82,8 +83,13 @@ def build(changed: dict[Path, str]) -> str:
 
 def broken_promise(program: str, step: Step, left_out: str) -> str | None:
     """What the first red run of its scenarios says."""
-    environment = os.environ | {"SIMULATION_LEAVE_OUT": left_out, "LONG_TESTS": "1" if step.get("long") else ""}
-    run = subprocess.run([program, step["scenarios"]], env=environment, capture_output=True, text=True, check=False)
+    environment = os.environ | {
+        "SIMULATION_LEAVE_OUT": left_out,
+        "LONG_TESTS": "1" if step.get("long") else "",
+    }
+    run = subprocess.run(
+        [program, step["scenarios"]], env=environment, capture_output=True, text=True, check=False
+    )
     broken = re.search(r"^seed \d+: BROKEN: .*", run.stdout, re.MULTILINE)
     return broken[0] if broken else None
 
