@@ -33,7 +33,7 @@ fn forbidden(file: &str, code: &str) -> Vec<String> {
     let lines = code.lines().take_while(|line| *line != "mod tests {");
     let lines = lines.filter(|line| !line.trim().starts_with("//"));
     let paths = lines.flat_map(|line| line.split("crate::store::").skip(1));
-    let used = paths.filter_map(|path| path.split([':', ';']).next());
+    let used = paths.filter_map(|path| path.split([':', ';', ' ']).next());
     used.filter(|part| *part != own && rows.get(part) <= Some(&rows[own]))
         .map(|part| format!("{file} uses {part}"))
         .collect()

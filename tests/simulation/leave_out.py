@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Shows that the simulator finds faults: leaves one step of the store out at a time.
+"""Shows that the simulator finds faults, by leaving out one step of the store at a time.
 
     leave_out.py [PART...]  each step, or those with a PART in their name, must turn its scenarios red
     leave_out.py --check    only checks that the code of each step is still there
@@ -13,10 +13,9 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from typing import NotRequired, TypedDict
-
-import tomllib
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
@@ -82,7 +81,7 @@ def build(changed: dict[Path, str]) -> str:
 
 
 def broken_promise(program: str, step: Step, left_out: str) -> str | None:
-    """What the first red run of its scenarios says."""
+    """Returns the message of the first failing run of the scenarios of a step, if any run fails."""
     environment = os.environ | {
         "SIMULATION_LEAVE_OUT": left_out,
         "LONG_TESTS": "1" if step.get("long") else "",
