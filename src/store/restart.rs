@@ -1,13 +1,14 @@
 //! `Restart`: recovers the entries in a node's data directory when the node starts.
 //!
-//! The entries on disk may be stale, so they are first loaded into a separate *recovered* table that serves no
-//! requests. What happens next depends on the rest of the cluster:
+//! The entries on disk may be stale, so they are first loaded into a separate *recovered* table that serves
+//! no requests. What happens next depends on the rest of the cluster:
 //!
 //! * **The cluster is running.** The cluster's entries are authoritative. This node fetches its keys as any
 //!   new member does, but skips the entries that it already has. Whatever else is in the recovered table is
 //!   removed, from the disk too.
 //! * **No member is running.** The [`rebalance`](super::rebalance) determines which nodes have the
-//!   acknowledged writes on their disks. Those nodes merge the recovered table into their main table.
+//!   acknowledged writes on their disks. Those nodes merge the recovered table into their main table. This
+//!   restart of a whole cluster from its disks is called a *restore*.
 //!
 //! This module also saves each step of a rebalance before the node announces that step to others. After a
 //! power failure, a disk therefore holds at least what the other nodes were told.
@@ -34,8 +35,8 @@ use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::sys::Instant;
 
-/// The id of a write is recovered from disk only if the write is younger than this many milliseconds. The ids
-/// are needed to deduplicate retries, and no write is retried for this long.
+/// The maximum age, in milliseconds, of a write whose id is recovered from disk. The ids are needed to
+/// recognize retries. Clients stop retrying well before this age, so older ids are useless.
 const RECENT_MS: i64 = 60_000;
 
 /// The number of members that are called in parallel.
@@ -164,7 +165,8 @@ impl Restart {
             .filter(|peer| *peer != self.view.node.location());
         for peer in others.clone() {
             // Joining another cluster would remove this directory's keys, because that cluster does not have
-            // them. A cluster name without a slash has no id yet, so it does not identify a cluster.
+            // them. Only names that contain a slash are compared, because the slash introduces the cluster's
+            // id. A name without an id does not identify a cluster.
             if let Some(found) = self.view.node.network_of(peer)
                 && found.contains('/')
                 && let Some(own) = own
@@ -201,8 +203,8 @@ impl Restart {
     /// true if the option was given.
     pub fn call_members_if_forced(&self) -> bool {
         let is_forced = self.view.rebalance().is_forced();
-        // A forced node does not wait for missing members, but it must still find the running ones.
-        // Otherwise it would serve its possibly stale entries alone, next to the real cluster.
+        // With `--force-bootstrap`, this node does not wait for missing members, but it must still find the
+        // running members. Otherwise it would serve possibly stale entries alone, next to the real cluster.
         let mut seeds = Vec::new();
         if is_forced && let Some(known) = self.seeds.get() {
             seeds.extend(known);
@@ -229,8 +231,8 @@ impl Restart {
         }
     }
 
-    /// Starts a new store if this node has joined a ring that consists only of legacy nodes. Legacy nodes have
-    /// no placements that it could adopt.
+    /// Starts a new store if this node has joined a ring that consists only of legacy (Python) nodes. A
+    /// joining node normally copies the placement list of a member, but legacy nodes have no such list.
     pub fn bootstrap_among_legacy_nodes(&self) {
         // A node that has been a member before waits for the members that it knew, which may hold its keys.
         let is_first = !self.is_returning() && self.view.node.has_only_legacy_peers();
@@ -281,8 +283,8 @@ impl Restart {
         true
     }
 
-    /// Records in the data directory that this node is a member of a settled cluster at the current time. A
-    /// later restart uses that time to judge how stale the directory is.
+    /// Saves the current time in the data directory, as the last time that this node was a member of a
+    /// settled cluster. A later restart uses that time to judge how stale the directory is.
     pub fn save_use(&self) {
         // On the minority side of a partition, the directory must not be marked as fresh. The majority may
         // delete keys and later discard the tombstones, and this directory could then bring those keys back.
@@ -295,8 +297,8 @@ impl Restart {
         }
     }
 
-    /// Copies the recovered entries of keys that the cluster has lost into the main table. Returns the number
-    /// of entries that the table accepted.
+    /// Copies entries from the recovered table into the main table, for the keys in `lost` (the keys whose
+    /// replicas are all gone). Returns the number of entries that the main table accepted.
     fn reload_lost(&self, lost: &LostKeys) -> usize {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return 0;
@@ -316,8 +318,8 @@ impl Restart {
         found
     }
 
-    /// Discards the recovered entries that the running cluster has not confirmed, and removes them from the
-    /// disk. `wanted` is the state that is about to be saved.
+    /// Discards the entries that were loaded from disk but whose keys the running cluster did not send to
+    /// this node, and removes them from the disk. `wanted` is the state that is about to be saved.
     fn remove_unconfirmed(&self, wanted: &Saved) {
         let Some(recovered) = self.storage.recovered.swap(None) else {
             return;
@@ -328,8 +330,9 @@ impl Restart {
             .placement
             .as_ref()
             .is_some_and(|p| p.id() == current.id());
-        // An entry that is moving to other nodes stays on disk until this node switches to the new
-        // placement. A power failure before the switch restores the old placement, which needs the entry here.
+        // An entry that is moving to other nodes stays on disk until this node switches its reads to the new
+        // placement. After a power failure before that switch, the cluster would restart with the old
+        // placement and expect to find the entry here.
         let may_remove = |key: Key<'_>| has_switched || current.owns(routing.me(), key, replicas);
         let kept = Table::default();
         for stripe in 0..STRIPES {
@@ -364,8 +367,8 @@ impl Restart {
             saved: saved.clone(),
             sync: directory.sync(),
         };
-        // The state claims that this disk holds the keys of a placement. Those entries must be durable first,
-        // or a restore after a power failure would trust a directory that lacks some of them.
+        // The saved state claims that this disk holds the keys of a placement, so those keys are flushed
+        // first. Otherwise a restart after a power failure would trust a directory that lacks some of them.
         if !self.storage.disk().sync() {
             return false;
         }

@@ -35,14 +35,14 @@ impl Rebalance {
     /// Rejoins the cluster as the new process `me`, after the other members have declared this node down.
     pub(super) fn rejoin_as(&mut self, me: NodeId) {
         self.is_considered_gone = false;
-        // This node may hold writes that the other members never received, so it offers all its keys. A
-        // node that never had a list has nothing to offer yet, because it only reloads its data directory
-        // once it gets a list.
+        // This node may hold writes that the other members never received, so it will send all its keys to
+        // their replicas. A node that never had a placement list has no keys to send yet, because it only
+        // reloads its data directory once it gets a list.
         self.offers_all |= self.read_placement.is_some();
         self.confirmed_by.clear();
         let current = self.current().clone();
         let routing = &mut self.routing;
-        // A new sequence stops this node from committing the writes that it started as the old process.
+        // Replacing the write sequence stops this node from committing writes that its old process started.
         routing.sequence = Arc::new(WriteSequence::new(me.clone()));
         routing.me = me;
         routing.is_admitted = false;
@@ -62,19 +62,19 @@ impl Rebalance {
         routing.holds_read_placement = false;
         self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored, Some(history.heard_at));
-        // The confirmations so far were for a different list, so they must not admit this node.
+        // Members have so far confirmed only the old list. They must confirm the new list to admit this node.
         self.confirmed_by.clear();
         self.install(current);
     }
 
-    /// Starts a new placement list if no member is admitted and it is this node's turn to start one. The
-    /// cluster uses the settings that any of its members requires.
+    /// Starts a new placement list if no member is admitted and it is this node's turn to start one. If a
+    /// member requires a replication factor or an `--on-split` mode, the cluster takes over that setting.
     ///
-    /// A node that has already adopted a list never starts a new list. It may have confirmed another
-    /// member, which would then be admitted with the adopted list.
+    /// A node that has already adopted a list never starts a new list. It may have helped to admit another
+    /// member with the adopted list, and the cluster would then have two different lists.
     pub(super) fn bootstrap_if_no_member_did(&mut self) {
-        // A node that has never had a peer and has no saved state must not start a cluster here. Its
-        // caller decides that by calling `bootstrap`.
+        // A node starts a list here only if it has had a peer or has saved state. For a brand-new node, the
+        // caller decides whether to start a cluster, by calling `bootstrap`.
         let knows_a_cluster = self.had_peers || self.recovered().is_some();
         let may_start = self.has_joined && knows_a_cluster && self.is_first_without_list();
         if self.is_admitted || !may_start {
@@ -83,7 +83,7 @@ impl Rebalance {
         if !self.none_is_admitted() || !self.may_start_list() {
             return;
         }
-        // Starting without enough of the data directories would lose acknowledged writes.
+        // Wait until enough members have returned with their disks, or acknowledged writes could be lost.
         if self.missing().is_empty() && !self.has_only_joiners() {
             let mut statuses = self.statuses.values();
             let required = statuses.clone().find_map(|status| status.replicas);
@@ -95,8 +95,8 @@ impl Rebalance {
         }
     }
 
-    /// Returns true if this node is the first member in sorted order that has no placement list. A process
-    /// never loses its list, so this cannot be true for two members.
+    /// Returns true if this node sorts first among the members that have no placement list. A process never
+    /// loses its list, so this cannot be true for two members.
     fn is_first_without_list(&self) -> bool {
         let has_list = |node: &NodeId| {
             if *node == self.me {
@@ -108,7 +108,7 @@ impl Rebalance {
         self.current().members().find(|node| !has_list(node)) == Some(&self.me)
     }
 
-    /// Admits this node once it has a placement list and every other member has confirmed it.
+    /// Admits this node once it has a placement list and all other members confirm that they share that list.
     pub(super) fn admit_if_confirmed(&mut self) {
         let is_confirmed = |node: &NodeId| *node == self.me || self.confirmed_by.contains(node);
         let is_admitted = self.read_placement.is_some()
@@ -117,7 +117,8 @@ impl Rebalance {
         self.routing.is_admitted |= is_admitted;
     }
 
-    /// Resumes serving after an isolation, once every member has confirmed that it still counts on this node.
+    /// Resumes serving after an isolation, once all members confirm that they still treat this node as a
+    /// peer.
     pub(super) fn serve_if_reconfirmed(&mut self) {
         let is_confirmed = self.reconfirmed_by.as_ref().is_some_and(|confirmed| {
             let mut others = self.current().members().filter(|node| **node != self.me);
@@ -129,7 +130,7 @@ impl Rebalance {
     }
 
     /// Records that this node has been isolated from its peers, which may therefore have declared it down.
-    /// The node stops serving until every member has confirmed that it still counts on the node.
+    /// The node stops serving until every member has confirmed that it still treats the node as a peer.
     /// `isolations` is the total number of times that the node has been isolated.
     pub fn on_isolation(&mut self, isolations: u64) {
         let has_peers = self.current().members().any(|node| *node != self.me);

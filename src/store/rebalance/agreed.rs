@@ -3,10 +3,10 @@
 //! The five phases are the same as with gossip, but two things differ. First, a node never decides on its
 //! own that a process is gone. A process is gone only after the members have agreed to remove it.
 //!
-//! Second, the cluster does not give up keys whose replicas have all been removed. As long as those
-//! *absent* members may return, no node becomes synced. Reads therefore keep using the old placement, in
-//! which the affected keys have no replica left, so requests for them are refused. All other keys are served
-//! and copied as usual.
+//! Second, the cluster does not give up keys whose replicas have all been removed. A removed member that may
+//! still return is called *absent*. While absent members may hold the only replicas of a key, no node enters
+//! the `Synced` phase, so reads keep using the old placement. Requests for such a key are refused, because it
+//! has no replica left in that placement. All other keys are served and copied as usual.
 
 use std::iter;
 
@@ -15,8 +15,8 @@ use crate::location::Location;
 use crate::store::placement::Key;
 
 impl Rebalance {
-    /// Returns the absent members that this node is waiting for, because they may hold the only replicas
-    /// of some keys.
+    /// Returns the absent members (removed, but able to return) that this node is waiting for, because they
+    /// may hold the only replicas of some keys.
     pub fn awaited(&self) -> Vec<Location> {
         let Authority::Consensus {
             is_member: true,
@@ -41,8 +41,9 @@ impl Rebalance {
         // In the first placement of a new list, keys are not yet where the placement assigns them. Any
         // absent member may therefore hold the only replica of a key.
         let is_first_placement = read.contains(&self.me) && !self.holds_read_placement;
-        // All keys on an arc of the ring have the same replicas, so checking one point per arc is enough.
-        // Counting the gone members first avoids that scan in the common case.
+        // Look for a key whose replicas are all gone. The nodes' points cut the ring into segments (arcs),
+        // and all keys in one arc have the same replicas, so one point per arc is checked. The scan is
+        // skipped if too few members are gone to make up all replicas of a key.
         let may_lack_keys = gone().count() >= replicas.min(read.members().len())
             && iter::once(0)
                 .chain(read.arc_starts(0..=u32::MAX))
@@ -64,12 +65,14 @@ impl Rebalance {
         let is_restore = self.newest_saved().is_some();
         match &self.authority {
             Authority::Gossip { has_out_of_reach } => {
-                // A restore may proceed, because it has its own rule for how many members must be present.
+                // A restart from disk may always proceed here, because `missing` checks separately that
+                // enough members are present.
                 !(self.stops_on_split() && *has_out_of_reach) || is_restore
             }
             Authority::Consensus { is_member, absent } => {
-                // The members that are present may all be new nodes without data. They are only sure to have
-                // every key if they restore from disk and fewer members are absent than a key has replicas.
+                // The members that are present may all be new nodes without data. They are sure to have every
+                // key only if they restart from disk and the number of absent members is below the
+                // replication factor.
                 let has_copies = is_restore && Some(absent.len()) < self.replicas;
                 *is_member && (absent.is_empty() || has_copies)
             }

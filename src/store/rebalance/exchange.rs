@@ -61,8 +61,8 @@ impl Rebalance {
     /// Returns the peers that this node should poll for their status.
     ///
     /// These are the peers that have not reached this node's phase in the current placement, and the peers
-    /// whose confirmation it still needs. Leaving peers are always included, because polling is the only
-    /// way to tell that they are still running while their pages are slow to arrive.
+    /// whose confirmation this node needs before it may serve. Leaving peers are always included. Their keys
+    /// may be slow to arrive, and polling is then the only way to tell that they are still running.
     pub fn lagging_peers(&self) -> Vec<NodeId> {
         let mut peers = self.peers();
         let reconfirmed_by = self.reconfirmed_by.as_ref();
@@ -77,9 +77,9 @@ impl Rebalance {
 
     /// Processes a peer's status. `history` is the peer's placement list, if this node asked for it.
     ///
-    /// If the status is a reply, `asked_at` is the value that [`isolations`](super::Routing::isolations)
-    /// had when this node sent the request. It is None for an unsolicited status, which may have been sent
-    /// before this node's last isolation.
+    /// If the status is a reply, `asked_at` is this node's count of
+    /// [`isolations`](super::Routing::isolations) at the time of the request. It is None for a status that
+    /// the peer sent unasked, because such a status may have been sent before this node's last isolation.
     pub fn on_status(
         &mut self,
         asked_at: Option<u64>,
@@ -92,14 +92,14 @@ impl Rebalance {
             // Ignoring the status of an unknown peer is safe, because the peer will send it again.
             return;
         }
-        // Statuses can arrive out of order, and a placement can recur. An old status could then claim a
-        // phase that the peer has not reached in the current rebalance.
+        // Ignore a status that arrives after a newer status. The same placement can occur twice, so an old
+        // status could claim a phase that the peer has not reached in the current rebalance.
         let known = self.statuses.get(sender);
         if known.is_some_and(|known| known.sequence > status.sequence) {
             return;
         }
-        // Only the reply to a request sent after the last isolation proves that the peer still counts on
-        // this node.
+        // The peer may have declared this node down while this node was isolated. Only the reply to a request
+        // sent after the last isolation proves that the peer has not done so.
         if asked_at == Some(self.isolations)
             && self.is_counted_on_by(&status)
             && let Some(confirmed) = &mut self.routing.reconfirmed_by
@@ -112,8 +112,9 @@ impl Rebalance {
         {
             self.adopt_history(history);
         }
-        // A confirmation needs both conditions. The peer's writes must reach this process, and each node's
-        // writes must reach the placement that the other node reads by.
+        // The peer's status counts towards admitting this node on two conditions. The peer must know this
+        // process, so that its writes arrive here. The two nodes must also share a placement list, so that
+        // each node's writes reach the replicas from which the other node reads.
         if self.is_counted_on_by(&status) && self.shares_list_with(&status) {
             self.confirmed_by.insert(status.sender.clone());
         }
@@ -122,8 +123,8 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Returns true if a member has continued without this leaving node, or if no member counts on it. The
-    /// other members may then have switched without copying its keys.
+    /// Returns true if a member has continued without this leaving node, or if no member treats it as a peer.
+    /// The other members may then have switched to the new placement without copying this node's keys.
     pub(crate) fn was_left_out(&self) -> bool {
         self.is_considered_gone
             || !self
@@ -132,17 +133,17 @@ impl Rebalance {
                 .any(|status| self.is_counted_on_by(status))
     }
 
-    /// Returns true if the sender of `status` counts on this process, and not on an earlier process at the
-    /// same address.
+    /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
+    /// knows an earlier process at the same address.
     fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
         status.seen_generation == Some(self.me.generation)
     }
 
     /// Returns true if this node should adopt the placement list of the sender of `status`.
     fn should_adopt_list_of(&self, status: &RebalanceStatus) -> bool {
-        // A sender that does not count on this node will not wait for it, and may forget the list at any
-        // time. A leaving node is exempt, because it is in no placement and only needs a list for its
-        // handoff.
+        // The list is usable only if the sender treats this node as a peer. Otherwise the sender does not
+        // wait for this node, and may discard the listed placements at any time. A leaving node may use any
+        // list, because it is in no placement and only needs the list to hand off its keys.
         let is_usable = self.is_counted_on_by(status) || !self.current().contains(&self.me);
         if self.is_admitted || !status.admitted || !is_usable || self.shares_list_with(status) {
             return false;

@@ -14,6 +14,9 @@
 //! | gone | A process is gone if it is neither this node nor a peer. Nodes do not wait for it. |
 //! | admitted | A node is admitted once every member knows it and shares its placement list. |
 //! | source, puller | The node that sends keys during a rebalance, and the node that requests them. |
+//! | count on | A node counts on a process if it treats that process as a peer, and so waits for it. |
+//! | offer | A source offers its keys if it sends each puller all keys that the puller should hold. |
+//! | restore | A restart of the whole cluster from the data directories of its nodes. |
 //!
 //! A write goes to the key's replicas in every placement on the list. A read goes to the key's first
 //! replica in the read placement, skipping replicas that are gone.
@@ -44,13 +47,13 @@
 //! | Copy only from a drained source. | A write in progress could miss the new replica altogether. |
 //! | Switch only when all members are synced. | A read could reach a replica that lacks the key. |
 //! | Settle only when all peers have switched. | A node would drop keys that a peer still reads from it. |
-//! | Restart the copy when a source is gone. | No node would send the keys that the source had left. |
+//! | Restart the copy when a source is gone. | No node would send the keys that it had not sent yet. |
 //!
 //! The argument assumes that a member that was declared down has really stopped, or returns as a new
 //! process. A network partition breaks this assumption, because both sides keep running. When the
-//! partition heals, the nodes that were declared down rejoin and offer every key that they hold, and the
-//! highest version of each key wins. With `--on-split stop`, the members are chosen by consensus and the
-//! assumption always holds.
+//! partition heals, the nodes that were declared down rejoin and send every key that they hold to the key's
+//! replicas, and the highest version of each key wins. With `--on-split stop`, the members are chosen by
+//! consensus and the assumption always holds.
 //!
 //! # Files
 //!

@@ -2,8 +2,9 @@
 //!
 //! # The newest placement decides
 //!
-//! A node saves its read placement durably before it reports that it has switched to it (see `wanted_save`
-//! in `state_machine`). Each saved placement has a *switch number*, which increases with every switch.
+//! Before a node reports that it has switched its reads to a new placement, it saves that placement durably
+//! (see `wanted_save` in `state_machine`). Each saved placement has a *switch number*, which increases with
+//! every switch.
 //!
 //! No member switches to a placement until all members hold their keys in it. The members of the saved
 //! placement with the highest switch number therefore hold every acknowledged write. Any other node was
@@ -14,20 +15,21 @@
 //! A node that finds no admitted peer waits until enough members of the newest known placement have
 //! returned. Two conditions must hold:
 //!
-//! * Fewer members are missing than the replication factor, so that every key has a replica present.
+//! * The number of missing members is below the replication factor, so that every key has a replica present.
 //! * A majority is present, because otherwise the missing members may have continued on their own.
 //!
-//! The first node then starts a new placement list. The nodes that hold acknowledged writes offer all their
-//! keys, and the highest version of each key wins, just as after a network partition. A node that returns
-//! within 50 minutes of the restore may have been among the last nodes running. It therefore offers its
-//! keys too, provided that its directory is up to date or was in use during the last 50 minutes.
+//! The first node then starts a new placement list. The nodes that hold acknowledged writes send all their
+//! keys to the keys' replicas, and the highest version of each key wins, just as after a network partition. A
+//! node that returns within 50 minutes of the restore may have been among the last nodes running. It
+//! therefore sends its keys too, provided that its directory is up to date or was in use during the last 50
+//! minutes.
 //!
 //! # When a node returns to a running cluster
 //!
 //! In all other cases the running cluster's data takes precedence, because the cluster has already copied
 //! the returning node's keys from other replicas. There is one exception. If all replicas that the node
-//! knew for a key are gone, and the node was away for less than 50 minutes, it offers its own copy of the
-//! key. The cluster remembers deletions for an hour, so this cannot bring a deleted key back.
+//! knew for a key are gone, and the node was away for less than 50 minutes, it gives the cluster its own copy
+//! of the key. The cluster remembers deletions for an hour, so this cannot bring a deleted key back.
 
 use std::sync::Arc;
 
@@ -35,8 +37,8 @@ use super::saved::{DiskState, LostKeys, Reload, Restored, Saved, Used};
 use super::state::Rebalance;
 use crate::store::placement::{NodeId, Placement};
 
-/// How long a node may be absent and still offer the keys in its data directory, in milliseconds. The limit
-/// of 50 minutes is safely below the hour for which the cluster remembers deletions.
+/// The longest absence, in milliseconds, after which the cluster still accepts the keys on a node's disk. The
+/// limit of 50 minutes is safely below the hour for which the cluster remembers deletions.
 pub const MAX_ABSENCE_MS: i64 = 50 * 60_000;
 
 impl Rebalance {
@@ -58,8 +60,8 @@ impl Rebalance {
             return None;
         }
         let saved = &self.storage.as_ref()?.saved;
-        // A node that stopped during its first join has saved no placement. It must still report its
-        // directory, because the other members may have switched to a placement that includes it.
+        // A node that stopped during its first join has saved no placement. It must still report its saved
+        // state, because the other members may already read by a placement that includes this node.
         if saved.placement.is_some() || !saved.processes.is_empty() {
             Some(saved.clone())
         } else {
@@ -74,13 +76,13 @@ impl Rebalance {
             .is_some_and(|storage| storage.used.is_forced)
     }
 
-    /// Returns true if the operator has forced the start of this node or of any peer.
+    /// Returns true if this node or any peer was started with `--force-bootstrap`.
     fn is_any_forced(&self) -> bool {
         self.is_forced() || self.statuses.values().any(|status| status.is_forced)
     }
 
     /// Returns true if the data directory is ready for the `Synced` phase, or if there is no data directory.
-    /// The directory of a member is ready once it records that it holds the keys of this process.
+    /// A member's directory is ready once its saved state lists this process as one whose keys it holds.
     pub(super) fn may_be_synced(&self) -> bool {
         let Some(storage) = &self.storage else {
             return true;
@@ -88,8 +90,8 @@ impl Rebalance {
         !self.current().contains(&self.me) || storage.saved.processes.contains(&self.me)
     }
 
-    /// Returns true if the data directory is ready for reads to switch to the current placement, or if there is
-    /// no data directory. The directory is ready once it records that placement.
+    /// Returns true if the data directory is ready for reads to switch to the current placement, or if there
+    /// is no data directory. The directory is ready once it records that placement.
     ///
     /// An empty placement is never recorded. A cluster that restarted from it would wait for no member, and
     /// so could start without the members that hold its keys.
@@ -106,12 +108,12 @@ impl Rebalance {
         saved.is_some_and(|placement| placement.id() == self.current().id())
     }
 
-    /// Returns the switch number for the current placement. All members arrive at the same number, because
-    /// each takes the maximum over the numbers that all members have reported.
+    /// Returns the switch number for the current placement. This number tells a restart which saved placement
+    /// is the newest. All members arrive at the same number, because each takes the maximum over all members.
     pub(super) fn next_switch_number(&self) -> u64 {
         let current = self.current();
-        // The number of a node that has already switched includes this switch. Incrementing it again would
-        // give the same placement different numbers on different nodes.
+        // A node that has already switched to the current placement has already incremented its number.
+        // Incrementing it again would give the same placement different numbers on different nodes.
         let number_of_peer = |node: &NodeId| {
             let status = self.statuses.get(node)?;
             let has_switched = status.read_placement_id == Some(current.id());
@@ -125,23 +127,23 @@ impl Rebalance {
             .fold(own, u64::max)
     }
 
-    /// Returns the saved state of every node that is not admitted, among this node and its peers.
+    /// Returns the states that this node and its peers have saved on disk, leaving out the admitted nodes.
     fn all_saved(&self) -> impl Iterator<Item = Saved> {
         let statuses = self.statuses.values();
         let saved_by_peers = statuses.filter_map(|status| status.recovered.clone());
         self.recovered().into_iter().chain(saved_by_peers)
     }
 
-    /// Returns the saved state with the newest placement, among this node and its peers that are not
-    /// admitted.
+    /// Returns the saved state with the newest placement. The states of this node and of its peers are
+    /// compared, leaving out the admitted nodes.
     pub(super) fn newest_saved(&self) -> Option<Saved> {
         let all = self.all_saved().filter(|saved| saved.placement.is_some());
         all.max_by_key(|saved| saved.switch_number)
     }
 
     /// Returns true if every known data directory belongs to a node that stopped during its first join, and
-    /// the start is not forced. The members that those nodes were joining are then missing, and no saved
-    /// placement names them.
+    /// no node uses `--force-bootstrap`. The cluster must then wait for the members that those nodes were
+    /// joining, although no saved placement names these members.
     pub(super) fn has_only_joiners(&self) -> bool {
         self.all_saved().next().is_some() && self.newest_saved().is_none() && !self.is_any_forced()
     }
@@ -170,7 +172,8 @@ impl Rebalance {
         let replicas = self
             .replicas
             .or_else(|| statuses.find_map(|status| status.replicas));
-        // If as many members are missing as a key has replicas, some keys may have no replica present.
+        // Every key is sure to have a replica present only if the missing members are fewer than its
+        // replicas.
         let has_all_keys = missing.len() < replicas.unwrap_or(1);
         // Without a majority present, the missing members may have continued on their own and saved a
         // newer placement that no node here knows about.
@@ -186,14 +189,15 @@ impl Rebalance {
     pub(super) fn begin_restore(&mut self) {
         let newest = self.newest_saved();
         let saved_number = newest.as_ref().map_or(0, |saved| saved.switch_number);
-        // The new list must outrank every known placement, or a later restore could prefer an older
-        // placement.
+        // The new list needs a higher switch number than every known placement. Otherwise a later restart
+        // from disk could mistake an older placement for the newest.
         let peer_numbers = self.statuses.values().map(|status| status.switch_number);
         self.switch_number = peer_numbers.fold(self.switch_number.max(saved_number), u64::max) + 1;
         let mut placement = newest.and_then(|saved| saved.placement);
         if placement.is_none() {
-            // In a forced start, the only directories may come from nodes that stopped during their first
-            // join. Treating those nodes as the restored placement makes them reload their keys.
+            // With `--force-bootstrap`, all directories may belong to nodes that stopped during their first
+            // join and saved no placement. Build a placement from those nodes, so that they reload their
+            // keys.
             let joiners = Placement::new(self.all_saved().flat_map(|saved| saved.processes));
             if !joiners.is_empty() {
                 placement = Some(Arc::new(joiners));
@@ -209,7 +213,7 @@ impl Rebalance {
         self.take_part_in_restore(restored, None);
     }
 
-    /// Decides which keys this node reloads from its data directory and offers to its peers.
+    /// Decides which keys this node reloads from its data directory and sends to the keys' replicas.
     ///
     /// `restored` describes the state from which the cluster was restored, if it was. `heard_at` is the time
     /// at which this node learned that from a peer, in milliseconds since 1970. It is None if this node is
@@ -223,8 +227,8 @@ impl Rebalance {
         let is_awaited = self.awaiting_placement().is_some();
         if let Some(storage) = &mut self.storage {
             let (saved, used) = (&storage.saved, storage.used);
-            // The absence lasts until the node reaches the cluster, which can be long after its process
-            // started. The cluster keeps forgetting deletions during that time.
+            // This node counts as absent until it reaches the cluster, which can be long after its process
+            // started. The cluster keeps discarding old tombstones during all that time.
             let now = heard_at.unwrap_or(self.routing.me.generation);
             // If a clock was set back, the difference is negative and the directory counts as recent. Deleted
             // keys may then reappear, which is better than losing other keys.
@@ -241,9 +245,10 @@ impl Rebalance {
                 reloads_all = if heard_at.is_none() {
                     is_up_to_date || is_recent || used.is_forced
                 } else {
-                    // The restored cluster is already running, so even a forced start must not bring back
-                    // keys whose deletion it has forgotten. A directory that was saved after the restore
-                    // belongs to an ordinary returning member, whose keys the cluster already has.
+                    // The cluster has already restarted and is running. Even `--force-bootstrap` must not
+                    // bring back deleted keys whose tombstones it has discarded. A directory that was saved
+                    // after the restart belongs to an ordinary returning member, whose keys the cluster
+                    // already has.
                     is_restore_recent && predates_restore && (is_up_to_date || is_recent)
                 };
             }
@@ -259,9 +264,9 @@ impl Rebalance {
         self.restored = restored;
     }
 
-    /// Returns the read placement if the members are chosen by consensus and this node's directory belongs
-    /// to a member of that placement. Such a cluster has been waiting for the directory's keys and has not
-    /// forgotten any deletion meanwhile, so the length of the absence does not matter.
+    /// Returns the read placement if the cluster has been waiting for this node's directory. That is the case
+    /// if the members are chosen by consensus and the directory belongs to a member of the read placement. A
+    /// waiting cluster keeps its tombstones, so the directory is safe to use after an absence of any length.
     fn awaiting_placement(&self) -> Option<&Arc<Placement>> {
         let saved = &self.storage.as_ref()?.saved;
         let read = self.read_placement.as_ref()?;

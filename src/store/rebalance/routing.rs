@@ -45,23 +45,24 @@ pub struct Routing {
     /// Whether this node holds all keys that the read placement assigns to it. This is false just after
     /// the node has adopted or started a placement list, because it must first copy keys from its peers.
     pub(super) holds_read_placement: bool,
-    /// The ids of the placements on the list in which this node was synced. Peers may have switched to
-    /// such a placement even if this node has not, because it installed the next placement first.
+    /// The ids of the listed placements for which this node has copied all its keys. Peers may read from this
+    /// node by any of them, even if this node moved on to a newer placement before switching its own reads.
     pub(super) synced: BTreeSet<u64>,
     pub(super) phase: Phase,
     pub(super) is_admitted: bool,
     /// None in normal operation. After this node was isolated, the set collects the members that have
-    /// confirmed that they still count on it. The node serves again once all members have confirmed.
+    /// confirmed that they still treat it as a peer. The node serves again once all members have confirmed.
     pub(super) reconfirmed_by: Option<BTreeSet<NodeId>>,
     /// How many times this node had been isolated when the state was last updated.
     pub(super) isolations: u64,
-    /// The other processes that take part. Every process outside this set is gone. That includes members
-    /// of forgotten placements, which a long-running write may still refer to.
+    /// The other processes that take part in the store. Any other process counts as gone, even a member of a
+    /// discarded placement that a long-running write still refers to.
     pub(super) active_peers: BTreeSet<NodeId>,
-    /// The active peers that have reported that they are drained in the current placement.
+    /// The active peers that are drained: all writes that they started before the current placement have
+    /// ended.
     pub(super) drained_peers: BTreeSet<NodeId>,
-    /// Whether an undrained peer may still be writing as a primary of a placement that is not on this
-    /// node's list.
+    /// Whether a peer may still have writes in progress as the primary in a placement that this node does not
+    /// know.
     pub(super) has_unknown_writer: bool,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
@@ -97,7 +98,7 @@ impl Routing {
         }
     }
 
-    /// Replaces the placement list, and forgets in which placements this node was synced.
+    /// Replaces the placement list, and clears the record of the placements in which this node was synced.
     pub(super) fn replace_list(&mut self, placements: Vec<Arc<Placement>>) {
         self.placements = Arc::new(placements);
         self.synced.clear();
@@ -191,17 +192,17 @@ impl Routing {
         &self.sequence
     }
 
-    /// Returns true if a replica's acknowledgement of a write counts, given the id of that replica's
-    /// current placement.
+    /// Returns true if this node may accept a replica's acknowledgement of a write. `placement_id` identifies
+    /// that replica's current placement.
     pub fn counts_copy_at(&self, placement_id: u64) -> bool {
         // The write must also reach the key's replicas in the acknowledging node's placement. This node
         // cannot tell who they are unless it knows that placement.
         let Some(placement) = self.placement(placement_id) else {
             return false;
         };
-        // This node does not replicate to processes that are gone, so the replica must know that they are
-        // gone too. If only this node knew and then crashed, such a process could resume and answer reads
-        // without the write.
+        // This node sends no writes to a process that it considers gone, so the replica must have dropped
+        // that process too. Otherwise, if this node crashed, the process could resume as a member and answer
+        // reads without having the write.
         !placement.members().any(|node| self.is_gone(node))
     }
 
@@ -250,8 +251,8 @@ impl Routing {
         else {
             return false;
         };
-        // It is not enough that the peer considers the earlier replicas gone. This node must agree, or
-        // two replicas could answer for the same key at the same time.
+        // The peer asks this node because it considers all earlier replicas of the key gone. This node must
+        // agree, or two replicas could answer for the same key at the same time.
         self.first_live_replica(placement, key, replicas) == Some(&self.me)
     }
 
@@ -271,8 +272,9 @@ impl Routing {
         if !self.placements[requested_index].contains(&self.me) {
             return false;
         }
-        // Placements up to the read placement still receive every write, and their keys are not dropped
-        // until this node settles. They therefore remain readable for peers that have not switched yet.
+        // The read placement and all older placements on the list still receive every write, and this node
+        // keeps their keys until the rebalance settles. Peers that still read by them can therefore be
+        // served.
         let read_index = self
             .read_placement
             .as_ref()
@@ -282,8 +284,8 @@ impl Routing {
         {
             return true;
         }
-        // A peer may switch to any placement in which this node reported that it was synced, even if this
-        // node has installed a newer placement since. Refusing would leave that peer unable to read.
+        // Once this node has reported that it is synced in a placement, a peer may start to read by it. This
+        // node must answer even if it has installed a newer placement since, or that peer could not read.
         self.synced.contains(&placement_id)
     }
 
@@ -318,8 +320,8 @@ impl Routing {
                 continue;
             }
             let may_write = !self.is_gone(primary) && !self.drained_peers.contains(primary);
-            // Even if the previous primary has drained, the key may have passed to another primary in a
-            // placement that this node never saw. That primary's writes must end first as well.
+            // Even if the previous primary's writes have ended, the key may have had yet another primary, in
+            // a placement that this node never saw. This node must wait for that primary's writes too.
             if may_write || self.has_unknown_writer {
                 return true;
             }
@@ -330,8 +332,9 @@ impl Routing {
     /// Starts a write of `key` and returns its ticket. Returns None unless this node is serving and is the
     /// key's primary.
     ///
-    /// The caller must check afterwards that this snapshot is still the latest. Otherwise the node may
-    /// have reported that it is drained before the write was counted.
+    /// The caller must check afterwards that this snapshot is still the latest. With an outdated snapshot,
+    /// the node may already have told its peers that its older writes have ended, and they could miss this
+    /// write.
     pub fn begin_write(&self, key: Key<'_>) -> Option<WriteTicket> {
         if !self.is_serving() || !self.current().is_primary(&self.me, key) {
             return None;
@@ -387,9 +390,9 @@ impl Routing {
         !self.is_gone(node) && placements.any(|placement| placement.owns(node, key, replicas))
     }
 
-    /// Returns true if this node is responsible for counting a value that was lost in a network partition
-    /// (see [`losses`](crate::store::partitions::losses)). `point` is the ring position of the value's
-    /// key, and `writer` identifies the process that wrote the value.
+    /// Returns true if this node is the replica that counts a value in the statistics of values lost in a
+    /// network partition (see [`losses`](crate::store::partitions::losses)). `point` is the ring position of
+    /// the value's key, and `writer` identifies the process that wrote the value.
     pub fn counts_loss(&self, point: u32, writer: u16) -> bool {
         let key = Key { point, bytes: &[] };
         // Several replicas may notice the same loss, but only one may count it. The replica that wrote
@@ -413,16 +416,16 @@ impl Routing {
 
     /// Returns true if this node may replay the pending writes of a process that is gone.
     pub fn may_replay(&self) -> bool {
-        // A node that leaves before it was admitted must replay too. Otherwise its writes would stay
-        // pending, and it could never hand their keys over.
+        // A leaving node may replay even if it was never admitted. Otherwise the writes that it holds would
+        // stay pending, and it could never hand their keys over to the remaining nodes.
         let is_leaving = !self.current().contains(&self.me);
         self.reconfirmed_by.is_none()
             && self.read_placement.is_some()
             && (self.is_admitted || is_leaving)
     }
 
-    /// Returns true if the list held the same single placement when the write started as it does in this
-    /// snapshot. In that case no other process has coordinated writes of this node's keys.
+    /// Returns true if the placement list has just one placement, and had only that placement when the write
+    /// started. In that case no other process has coordinated writes of this node's keys.
     pub fn has_one_placement_since(&self, write: &WriteTicket) -> bool {
         let ids = |all: &[Arc<Placement>]| all.iter().map(|p| p.id()).collect::<Vec<_>>();
         self.placements.len() == 1 && ids(&self.placements) == ids(&write.placements)

@@ -7,12 +7,12 @@ use crate::store::placement::{Key, NodeId, Placement};
 /// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]
 pub struct Saved {
-    /// The processes whose keys the directory holds. These are the process that saved `placement`, if it
-    /// was a member, and the later processes that became synced while using this directory.
+    /// The processes (runs of this node) whose keys the directory holds. The list has the process that saved
+    /// `placement`, if it was a member, and the later processes that reached the `Synced` phase here.
     pub processes: Vec<NodeId>,
-    /// The node's last read placement. None if the node has never switched to a placement.
+    /// The last placement that the node used for reads. None if it has never saved such a placement.
     pub placement: Option<Arc<Placement>>,
-    /// The switch number of `placement`. A later placement has a higher number.
+    /// The number that orders `placement` among the saved placements. A later placement has a higher number.
     pub switch_number: u64,
 }
 
@@ -35,15 +35,15 @@ impl PartialEq for Saved {
     }
 }
 
-/// Describes the saved state from which a cluster was restored.
+/// Describes the saved state from which a whole cluster was restarted.
 #[derive(Debug, Clone)]
 pub struct Restored {
     /// The newest placement that any of the restoring nodes had saved.
     pub placement: Arc<Placement>,
-    /// The switch number of that placement.
+    /// The number that orders `placement` among the saved placements. A later placement has a higher number.
     pub switch_number: u64,
-    /// The time of the restore, in milliseconds since 1970. It is taken from the highest generation among
-    /// the first members of the restored cluster.
+    /// The time at which the cluster restarted, in milliseconds since 1970. It is the highest generation (the
+    /// start time of a process) among the members that were present then.
     pub at: i64,
 }
 
@@ -60,7 +60,7 @@ pub struct Used {
 /// Selects the keys that a node must load from its data directory into its table.
 #[derive(Debug, Clone)]
 pub enum Reload {
-    /// All keys, because the cluster is being restored from this directory, among others.
+    /// All keys, because the whole cluster is restarting from its disks and needs this directory.
     All,
     /// Only the keys of which the running cluster has no replica left.
     Lost(LostKeys),

@@ -14,7 +14,7 @@ use crate::sys::{Condvar, Instant, Mutex, wait_while};
 pub struct WriteSequence {
     /// The process that coordinates the writes.
     coordinator: NodeId,
-    /// The writer id that the coordinator embeds in the versions that it assigns.
+    /// A short id of the coordinator. It is part of every version that the coordinator assigns.
     writer: u16,
     /// Guards the sequence numbers. The lock is only held for a lookup or an update.
     numbers: Mutex<Numbers>,
@@ -55,8 +55,8 @@ impl WriteSequence {
         &self.coordinator
     }
 
-    /// Returns the version for a write that this process makes at time `unix_millis`. The version is higher
-    /// than `newest`, the highest known version of the key, and no other write of the key has it.
+    /// Returns the version for a write that this process makes at time `unix_millis`. The version is unique
+    /// among the key's writes, and is higher than `newest`, the highest known version of the key.
     pub fn next_version(&self, unix_millis: i64, newest: i64) -> i64 {
         let version = next_version(unix_millis, newest, self.writer);
         debug_assert!(

@@ -44,8 +44,8 @@ pub enum Authority {
     },
 }
 
-/// Identifies one attempt to copy keys from the sources. Pages of an abandoned attempt do not count as
-/// progress.
+/// Identifies one attempt to copy keys from other nodes. If the copy restarts, pages of keys that arrive for
+/// an earlier attempt do not count as progress.
 pub type AttemptId = u64;
 
 /// One node's state in the rebalancing protocol.
@@ -63,20 +63,21 @@ pub struct Rebalance {
     pub(super) had_peers: bool,
     /// Whether this node has joined its cluster or has found that there is no cluster to join.
     pub(super) has_joined: bool,
-    /// Whether this node sends pullers every key that it holds for them, instead of only its share of the
-    /// keys that move. It does so after it has rejoined, started a new list, or reloaded keys from disk.
+    /// Whether this node sends a requesting peer every key that the peer should hold. Normally it sends only
+    /// its share of the keys that move. This is set after a rejoin, a new placement list, or a reload from
+    /// disk.
     pub(super) offers_all: bool,
-    /// The members that have confirmed that they count on this node and share its placement list.
+    /// The members that have confirmed that they treat this node as a peer and share its placement list.
     pub(super) confirmed_by: BTreeSet<NodeId>,
     /// The latest status received from each member.
     pub(super) statuses: BTreeMap<NodeId, RebalanceStatus>,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
     pub(super) changes: u64,
-    /// Whether a snapshot with the current write counter has been published. Once it has, no new write
-    /// can start on an older counter.
+    /// Whether requests can see a routing snapshot that has the current write counter. From then on, new
+    /// writes use that counter, so the older counters only have to run down to zero.
     pub(super) is_published: bool,
-    /// Whether a majority of the members confirms this node. This is always true in a cluster that keeps
-    /// serving during network partitions.
+    /// Whether this node has the support of a majority of the members. This is always true in a cluster that
+    /// keeps serving during network partitions.
     pub(super) has_quorum: bool,
     /// The write counters of earlier placements, which may still have writes in progress.
     pub(super) draining: Vec<Arc<WriteCounter>>,
@@ -84,7 +85,7 @@ pub struct Rebalance {
     pub(super) attempt_id: AttemptId,
     /// The position of the next page to request from each source, or None if the source has sent everything.
     pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
-    /// The switch number of the read placement. A later read placement has a higher number.
+    /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
     /// What this node has saved on disk. None if it has no data directory.
     pub(super) storage: Option<DiskState>,
@@ -168,10 +169,10 @@ impl Rebalance {
     ///
     /// The handoff is complete when all remaining members read by a placement without this node. It cannot
     /// be completed once a member has continued without this node, because this node's keys may then be
-    /// stale. If no member remains, the result is false and the caller decides how long to wait for one.
+    /// stale. If no member remains, this returns false, and the caller decides how long to wait for a member.
     pub fn may_exit(&self) -> bool {
         let current = self.current();
-        // A member that has not switched may still read from this node or copy keys from it.
+        // A member that still reads by an older placement may read from this node or copy keys from it.
         let is_handed_over = self.phase >= Phase::Drained && self.all_have_reached(Phase::Switched);
         !current.is_empty()
             && !current.contains(&self.me)
@@ -181,7 +182,8 @@ impl Rebalance {
     /// Makes `placement` the current placement and restarts the phases.
     pub(super) fn install(&mut self, placement: Arc<Placement>) {
         let placements = Arc::make_mut(&mut self.routing.placements);
-        // An earlier placement recurs when a node joins and leaves again. It then moves to the end.
+        // The same placement can occur again, when a node joins and then leaves. It moves to the end of the
+        // list.
         placements.retain(|known| known.id() != placement.id());
         placements.push(placement);
         self.restart_phases();
@@ -189,8 +191,8 @@ impl Rebalance {
 
     /// Returns to the first phase of the current placement.
     pub(super) fn restart_phases(&mut self) {
-        // New writes get a new counter. With a shared counter, a steady stream of writes would keep the
-        // count above zero, and the node would never be drained.
+        // New writes get a new counter, so that this node can tell when the older writes have ended. With a
+        // shared counter, a steady stream of writes would keep the count above zero forever.
         self.draining
             .push(std::mem::take(&mut self.routing.write_counter));
         self.is_published = false;
@@ -199,8 +201,8 @@ impl Rebalance {
         self.restart_transfer();
     }
 
-    /// Starts copying from all sources from the beginning. A node that is already synced holds all its
-    /// keys, so the call has no effect there.
+    /// Restarts the copying of keys from all peers. This does nothing if the node has reached the `Synced`
+    /// phase, because it then holds all its keys.
     pub(super) fn restart_transfer(&mut self) {
         if self.phase > Phase::Drained {
             return;

@@ -10,7 +10,7 @@ use super::state::{Authority, MemberSnapshot, Rebalance};
 use super::status::Phase;
 use crate::store::placement::{NodeId, Placement};
 
-/// The maximum number of processes that a data directory remembers having been used by.
+/// The maximum number of processes (runs of this node) that are listed in a data directory's saved state.
 const MAX_PROCESSES: usize = 16;
 
 impl Rebalance {
@@ -28,7 +28,7 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Records whether a majority of the members confirms this node, and returns true if that has changed.
+    /// Records whether a majority of the members supports this node, and returns true if that has changed.
     /// The call has no effect if the members are chosen by consensus.
     pub fn set_quorum(&mut self, has_quorum: bool) -> bool {
         let is_changed = self.has_quorum != has_quorum && !self.is_agreed;
@@ -56,8 +56,8 @@ impl Rebalance {
         if placement.id() != self.current().id() {
             self.install(Arc::new(placement));
         } else {
-            // The placement is unchanged, but the set of leaving members may not be. Leaving members are
-            // sources too, so a different node may now be responsible for sending a key.
+            // The placement is unchanged, but the set of leaving members may have changed. Leaving members
+            // also send keys, so a different node may now be responsible for sending a key.
             self.restart_transfer();
         }
         let members = &self.members;
@@ -92,7 +92,7 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Applies a new set of members together with the authority that decided on them.
+    /// Applies a new set of members, and records whether gossip or consensus (the `authority`) chose them.
     pub fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
         let is_agreed = matches!(authority, Authority::Consensus { .. });
         if is_agreed {
@@ -104,9 +104,9 @@ impl Rebalance {
         if self.authority != authority {
             self.changes += 1;
         }
-        // No transition may happen between the next two statements. A node that has stopped being absent
-        // may have become a member. In between it would be neither, and this node would not wait for its
-        // keys.
+        // The authority and the members must change together, with no phase transition in between. A
+        // returning node moves from the authority's absent set to the members. In between it would be in
+        // neither set, so this node would stop waiting for its keys.
         self.authority = authority;
         self.update_members(members);
         self.advance();
@@ -116,8 +116,8 @@ impl Rebalance {
     /// None if there is nothing to save.
     pub fn wanted_save(&self) -> Option<Saved> {
         let saved = &self.storage.as_ref()?.saved;
-        // Peers may switch as soon as this node reports that it is synced. A restore must then be able to
-        // tell that this directory holds the keys of this process.
+        // Peers may switch their reads to the new placement as soon as this node reports that it is synced. A
+        // restart from disk must then be able to tell that this directory holds the keys of this process.
         if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
             let mut processes = saved.processes.clone();
             processes.push(self.me.clone());
@@ -127,7 +127,8 @@ impl Rebalance {
                 ..saved.clone()
             });
         }
-        // Peers may drop keys once all nodes have switched. A restore must then use the new placement.
+        // Peers may drop their old keys once all nodes read by the new placement. A restart from disk must
+        // then use the new placement, so it is saved before this node switches to it.
         if self.is_ready_for(Phase::Switched) && !self.may_switch() {
             let current = self.current().clone();
             let mut processes = Vec::new();
@@ -154,7 +155,8 @@ impl Rebalance {
     }
 
     /// Records that the caller has loaded the keys that [`must_reload`](Rebalance::must_reload) asked for.
-    /// If `has_lost_keys` is true, some of them exist on no other node, so this node offers all its keys.
+    /// `has_lost_keys` means that some of them may exist on no other node. This node then sends all its keys
+    /// to their replicas.
     pub fn on_reloaded(&mut self, has_lost_keys: bool) {
         if let Some(storage) = &mut self.storage {
             storage.must_reload = None;
@@ -164,8 +166,8 @@ impl Rebalance {
         }
     }
 
-    /// Makes every transition that is possible, and updates the routing state. The caller must also call
-    /// this method when a write ends that the rebalance may be waiting for.
+    /// Makes every phase transition that is possible, and updates the routing state. The rebalance may be
+    /// waiting for a write to end, so the caller must also call this method when such a write ends.
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
         self.make_transitions();
@@ -219,9 +221,9 @@ impl Rebalance {
             self.routing.phase = Phase::Switched;
         }
         let all_switched = self.all_peers_have_switched();
-        // Settling drops keys and stops replication to the old placements, so no peer may still read by
-        // them. A node without a quorum must also keep the old placement. If it forgot the members that it
-        // cannot reach, a minority would consider itself the whole cluster.
+        // Settling drops keys and stops replication to the old placements, so it waits until no peer reads by
+        // them. It also needs a quorum. Otherwise a minority would forget the members that it cannot reach,
+        // and consider itself the whole cluster.
         if self.phase == Phase::Switched && all_switched && self.has_quorum {
             let current = self.current().clone();
             self.routing.replace_list(vec![current.clone()]);
@@ -237,16 +239,16 @@ impl Rebalance {
     fn is_ready_for(&self, phase: Phase) -> bool {
         match (self.phase, phase) {
             (Phase::Drained, Phase::Synced) => {
-                // Every source must have sent its last page. No absent member may hold the only replica
-                // of a key either, because the cluster would switch and then report that key as missing.
+                // Every source must have sent its last page of keys. This node also waits for absent members
+                // that may hold a key's only replica, or reads by the new placement would not find that key.
                 self.sources.values().all(Option::is_none)
                     && self.read_placement.is_some()
                     && self.awaited().is_empty()
             }
             (Phase::Synced, Phase::Switched) => {
-                // A member that is not synced would lack keys that reads are routed to. The quorum is needed
-                // because a switch is saved to disk. A minority that saved a placement without the other
-                // members could later be restored without them.
+                // All members must be synced, or a read could reach a member that lacks the key. A quorum is
+                // needed because the new placement is saved to disk. A minority that saved a placement of its
+                // own could later restart from disk without waiting for the other members.
                 self.all_have_reached(Phase::Synced) && self.has_quorum
             }
             _ => false,
@@ -256,10 +258,12 @@ impl Rebalance {
     /// Returns true if the peer may have used a placement that is not on this node's list.
     fn may_have_unknown_placement(&self, node: &NodeId) -> bool {
         let Some(status) = self.statuses.get(node) else {
-            // The peer has not reported its list. Assume the worst if it is a member of the oldest placement.
+            // The peer has not reported its list. If it is a member of the oldest placement, assume that it
+            // has used a placement that this node does not know.
             return self.placements[0].contains(node);
         };
-        // Unknown placements before the first shared placement are harmless, because their rebalance is over.
+        // Skip the peer's placements up to the first one that this node also knows. The skipped placements
+        // are harmless, because their rebalance is over.
         let ids = status.placement_ids.iter();
         let mut from_first_shared = ids.skip_while(|id| !self.knows(**id));
         from_first_shared.any(|id| !self.knows(*id))
@@ -273,8 +277,8 @@ impl Rebalance {
         self.is_published && self.draining.is_empty()
     }
 
-    /// Returns true if all peers have switched. Leaving peers count too, because they serve clients until
-    /// they exit.
+    /// Returns true if all peers have switched their reads to the current placement. Leaving peers count too,
+    /// because they serve clients until they exit.
     fn all_peers_have_switched(&self) -> bool {
         let peers = self.peers();
         peers

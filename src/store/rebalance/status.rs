@@ -36,8 +36,8 @@ pub struct RebalanceStatus {
     pub read_placement_id: Option<u64>,
     /// The ids of all placements on the sender's list, oldest first.
     pub placement_ids: Vec<u64>,
-    /// The receiver's generation, if the sender counts on the receiver. The sender counts on the members of
-    /// its current placement and on leaving members that still reply.
+    /// The receiver's generation if the sender treats the receiver as a peer, and None otherwise. The
+    /// sender's peers are the members of its current placement and the leaving members that still reply.
     pub seen_generation: Option<i64>,
     /// Whether the sender has continued without the receiver, because the receiver was leaving and did not
     /// reply.
@@ -49,7 +49,8 @@ pub struct RebalanceStatus {
     pub stops_on_split: Option<bool>,
     /// Orders the statuses of one sender. A more recent status has a higher number.
     pub sequence: u64,
-    /// The switch number of the sender's read placement. A later read placement has a higher number.
+    /// The number that orders the sender's read placement in time. A later read placement has a higher
+    /// number.
     pub switch_number: u64,
     /// The state saved in the sender's data directory. None if the sender is admitted or has no saved state.
     pub recovered: Option<Saved>,
@@ -68,7 +69,7 @@ pub struct PlacementHistory {
     pub replicas: usize,
     /// Whether only the majority side keeps serving during a network partition.
     pub stops_on_split: bool,
-    /// The switch number of the read placement. A later read placement has a higher number.
+    /// The number that orders the read placement in time. A later read placement has a higher number.
     pub switch_number: u64,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
     pub restored: Option<Restored>,

@@ -1,4 +1,5 @@
-//! Decides which keys a puller requests from its sources, and which keys each source sends.
+//! Decides which keys a *puller* (a node that copies keys) requests, and which keys each *source* sends to
+//! it.
 //!
 //! A puller asks every peer for pages of keys. Normally each key that moves is sent by exactly one source,
 //! the key's first remaining replica in the puller's read placement. When a source cannot rely on that
@@ -13,22 +14,24 @@ use super::status::Phase;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::Cursor;
 
-/// A request for one page of the keys of which the puller is a replica.
+/// A node's request for one page of the keys that it must store. The requesting node is called the puller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pull {
     /// The node that requests the page.
     pub puller: NodeId,
-    /// The id of the puller's current placement. A source with a different current placement refuses.
+    /// The id of the puller's current placement. The source refuses the request if its own placement differs.
     pub placement_id: u64,
     /// The id of the puller's read placement, if the puller holds all its keys in that placement. The source
     /// does not send those keys again.
     pub read_placement_id: Option<u64>,
-    /// The processes that the puller considers gone. The next replica of each key sends it in their place.
+    /// The processes that the puller considers gone. A key that one of them would have sent is sent by the
+    /// key's next replica instead.
     pub down: Vec<NodeId>,
     /// The position in the source's table at which the page starts.
     pub cursor: Cursor,
-    /// One digest for each bucket of the cursor's stripe, computed over the puller's entries for the
-    /// [`SharedKeys`]. The list is empty if the puller has nothing to compare.
+    /// Hashes of the puller's entries for the [`SharedKeys`], so that the source can skip identical entries.
+    /// There is one hash per bucket in the stripe (part of the table) that `cursor` points to. The list is
+    /// empty if the puller has nothing to compare.
     pub digests: Vec<u64>,
 }
 
@@ -49,7 +52,7 @@ impl SharedKeys {
     }
 }
 
-/// Selects the keys that a source sends to a puller.
+/// Selects the keys that this node (the source) sends to a node that requests keys (the puller).
 #[derive(Debug, Clone)]
 pub struct TransferFilter {
     replicas: usize,
@@ -89,8 +92,8 @@ impl TransferFilter {
         let before = self.source_view.as_ref().map(|view| &view.placement);
         let placements = before.into_iter().chain([&self.current]);
         let starts = placements.flat_map(|placement| placement.arc_starts(points.clone()));
-        // All keys between two consecutive arc starts have the same replicas, so one point stands for them
-        // all.
+        // The nodes' points cut the ring into segments (arcs). All keys in one arc have the same replicas, so
+        // it is enough to test the first point of each arc.
         let mut starts = iter::once(*points.start()).chain(starts);
         starts.any(|point| self.includes(Key { bytes: b"", point }))
     }
@@ -103,8 +106,8 @@ impl SourceView {
         puller: &NodeId,
         down: &[NodeId],
     ) -> SourceView {
-        // The puller's list of gone processes is used instead of this node's own view, so that all sources
-        // agree on who sends each key. Without the list, no source would send the keys of a gone replica.
+        // All sources use the puller's list of gone processes instead of their own, so that they agree on who
+        // sends each key. If they disagreed, each could leave a key for another source to send.
         let is_gone = |node: &NodeId| node != me && down.contains(node);
         SourceView {
             me: placement.index_of(me),
@@ -140,8 +143,8 @@ impl Rebalance {
         };
         let members = self.placements.iter().flat_map(|known| known.members());
         let down: Vec<NodeId> = members.filter(|node| self.is_gone(node)).cloned().collect();
-        // In the first placement of a new list, this node does not hold the keys that are assigned to it
-        // yet. It must not name that placement, because the sources would then skip those keys.
+        // Naming a read placement tells the sources to skip the keys that it assigns to this node. Just after
+        // starting or adopting a placement list, this node may lack those keys, so it names no placement.
         let read_placement_id = if self.holds_read_placement || !read.contains(&self.me) {
             Some(read.id())
         } else {
@@ -194,8 +197,8 @@ impl Rebalance {
         })
     }
 
-    /// Returns true if this node sends pullers every key that it holds for them, instead of only its share
-    /// of the keys that move.
+    /// Returns true if this node sends a requesting peer every key that the peer should hold. Normally it
+    /// sends only its share of the keys that move.
     pub fn offers_all(&self) -> bool {
         self.offers_all
     }
@@ -203,8 +206,8 @@ impl Rebalance {
     /// Returns the filter that selects the keys to send in reply to `pull`, or None if this node is not
     /// ready to send.
     pub fn transfer_filter(&self, pull: &Pull) -> Option<TransferFilter> {
-        // Until this node has drained in the puller's placement, it may have writes in progress that would
-        // neither be in the page nor be replicated to the puller.
+        // This node must first be drained in the puller's placement, which means that its older writes have
+        // ended. The puller would get such a write neither in this page nor through replication.
         if self.phase < Phase::Drained || self.current().id() != pull.placement_id {
             return None;
         }
