@@ -11,7 +11,7 @@ use crate::sys::Instant;
 
 /// The latest lease status of this node. Only the driver replaces it, while holding the driver's lock.
 pub struct Agreement {
-    /// The instant from which the consensus clock counts.
+    /// Time zero of the consensus clock, on which leases are measured.
     started: Instant,
     status: ArcSwapOption<LeaseStatus>,
 }
@@ -26,15 +26,15 @@ impl Default for Agreement {
 }
 
 impl Agreement {
-    /// Returns the current configuration and lease, or `None` while the store follows gossip. Never blocks.
+    /// Returns the current configuration and lease, or `None` while consensus is not in use. Never blocks.
     pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {
         self.status.load_full()
     }
 
     /// Returns true if this process holds a valid lease under the identity `me`. Never blocks.
     pub fn has_lease(&self, me: &NodeId) -> bool {
-        // The caller's routing snapshot may date from before this node was removed and joined again. The
-        // lease of the new generation does not permit serving from that snapshot.
+        // A removed node joins again under a new generation, and the caller may have got `me` before that.
+        // The caller's routing snapshot is then out of date, so the new lease must not let it serve.
         self.status.load().as_ref().is_some_and(|status| {
             status.me.generation == me.generation && self.now() < status.lease_until
         })

@@ -20,14 +20,14 @@ pub struct VotingMember {
     pub node: NodeId,
     /// True if the member has a data directory, so that it can vote as the same voter after a restart.
     pub is_durable: bool,
-    /// True if the member is handing its keys over. It still votes, but is not part of the placement.
+    /// True if the member is handing its keys over to the others. It still votes, but is assigned no keys.
     pub is_leaving: bool,
 }
 
-/// Identifies and orders configurations. A node adopts the configuration with the highest id that it sees.
+/// Identifies and orders configurations. Of all configurations that a node sees, it adopts the highest by id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigurationId {
-    /// Increases when consensus starts, and when an operator overrides a majority.
+    /// Increases when consensus starts, and when an operator declares a majority of the members gone.
     pub era: u64,
     /// The number of decisions since consensus started.
     pub epoch: u64,
@@ -38,7 +38,7 @@ pub struct ConfigurationId {
 
 /// What is known about a member that has stopped running, ordered from the weakest claim to the strongest.
 ///
-/// A refused connection is not enough for any of these, because a firewall can refuse connections too.
+/// A refused connection does not prove that a process has exited, because a firewall can refuse it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExitStatus {
     /// The process has exited. The member may restart from its data directory and vote again.
@@ -52,15 +52,15 @@ pub enum ExitStatus {
 /// The members that are known to have exited or were declared gone, each with its status.
 pub type ExitStatuses = BTreeMap<NodeId, ExitStatus>;
 
-/// The voting members of one epoch.
+/// The list of voting members. It is in force for one epoch, which lasts until they agree on the next list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
     /// The id of this configuration.
     pub stamp: ConfigurationId,
-    /// The voting members. The list is empty while the store follows gossip.
+    /// The voting members. The list is empty while consensus is not in use.
     pub seats: Vec<VotingMember>,
-    /// The members that were removed since the store was last settled, and that may return. They may hold
-    /// the only replicas of some keys.
+    /// The members that were removed since the store last finished a rebalance, and that may return. They may
+    /// hold the only replicas of some keys.
     pub absent: Vec<VotingMember>,
 }
 
@@ -76,7 +76,7 @@ impl VotingMember {
 }
 
 impl Configuration {
-    /// Returns true if the configuration has no members, which means that the store follows gossip.
+    /// Returns true if the configuration has no members. The store then takes its members from gossip.
     pub fn is_dormant(&self) -> bool {
         self.seats.is_empty()
     }
@@ -86,7 +86,7 @@ impl Configuration {
         self.seats.iter().find(|member| member.voter == voter)
     }
 
-    /// Returns true if `node` is a member. Another generation at the same address does not count.
+    /// Returns true if `node` is a member. An earlier or later process at the same address does not count.
     pub fn contains(&self, node: &NodeId) -> bool {
         self.seats.iter().any(|member| member.node == *node)
     }
@@ -97,12 +97,12 @@ impl Configuration {
         staying.map(|member| member.node.clone()).collect()
     }
 
-    /// Returns the members, followed by the absent members.
+    /// Returns the members, followed by the absent members (removed members that may return).
     pub(super) fn known(&self) -> impl Iterator<Item = &VotingMember> {
         self.seats.iter().chain(&self.absent)
     }
 
-    /// Returns true if `voters` form a quorum, as judged by the member `me`.
+    /// Returns true if `voters` are enough to choose the next configuration, as judged by the member `me`.
     ///
     /// A majority is always a quorum. Exactly half of the members are a quorum if all other members are
     /// lost or declared gone, because the other half can then never make a competing decision. Fewer than
@@ -116,8 +116,9 @@ impl Configuration {
         if 2 * missing_count < total {
             return true;
         }
-        // A lost majority is not enough. It may have chosen a configuration before it was lost, and none of
-        // `voters` would know. Half of the members, in contrast, overlap with every majority.
+        // If a majority is missing, an operator must declare it gone: before it exited, it may have chosen a
+        // configuration that none of `voters` knows. If only half are missing, every majority includes one
+        // of `voters`, so it is enough that the missing members can never vote again.
         let required = if 2 * missing_count == total {
             ExitStatus::Lost
         } else {

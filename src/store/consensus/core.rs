@@ -36,15 +36,15 @@ pub struct Core {
     view: LocalView,
     /// The nodes that run a version without consensus.
     older_nodes: BTreeSet<Location>,
-    /// While this node is dormant, the last placement in which it served. Empty otherwise.
+    /// While consensus is not in use, the nodes that held the keys when this node last served. Else empty.
     served: BTreeSet<NodeId>,
     /// The last time at which this node was in contact with a quorum.
     had_quorum_at: u64,
-    /// The last time at which this node was not in contact with a quorum, or was not a member.
+    /// The last time at which this node lacked contact with a quorum, or was not a member.
     lacked_quorum_at: u64,
     /// When this node starts to refuse requests. It is set only while the node has no contact with a quorum.
     refuses_at: Option<u64>,
-    /// While a decision is due, the highest known ballot and the time since which this node has waited for it.
+    /// While a decision is due, the highest known ballot and when this node began waiting for it to finish.
     waiting: Option<(Ballot, u64)>,
     has_said_goodbye: bool,
 }
@@ -57,8 +57,8 @@ impl Core {
             generation: node.generation,
             ..LocalView::default()
         };
-        // The other members recognize a restart by a higher generation. The saved generation can be ahead
-        // of the one that gossip has assigned, because a node increases it each time it is removed.
+        // The other members recognize a restart by a higher generation, so the new one must exceed the saved
+        // one. Gossip's generation may be too low, because a node raises its own each time it is removed.
         node.generation = node.generation.max(promises.generation.saturating_add(1));
         Core {
             me: VotingMember {
@@ -102,8 +102,8 @@ impl Core {
 
     /// Returns the report to send to the node at `to`.
     pub fn request(&self, now: u64, to: &Location) -> Report {
-        // The configuration is sent along unless the receiver is known to have it. Several voters may have
-        // reported from one address, so the oldest id decides. No report at all also counts as behind.
+        // Include the configuration unless the receiver is known to have it. If several voters have reported
+        // from that address, assume the oldest of their configurations. If none has, include it too.
         let oldest_id = self
             .peers
             .reports()
@@ -135,7 +135,7 @@ impl Core {
         }
     }
 
-    /// Returns the configuration and lease that the store acts on, or `None` while the store follows gossip.
+    /// Returns the configuration and lease that the store acts on, or `None` while consensus is not in use.
     pub fn standing(&self, now: u64) -> Option<LeaseStatus> {
         if self.configuration.is_dormant() {
             return None;
@@ -203,18 +203,19 @@ impl Core {
         members.filter(move |member| !self.reaches(now, member, within))
     }
 
-    /// Returns true if this node has accepted a next configuration, and none of the members that it removes
-    /// can still be serving on a grant from this node.
+    /// Returns true if this node's vote may be counted. The node must have accepted a next configuration, and
+    /// each member that this configuration removes must have exited or hold no valid grant from this node.
     fn vote_counts(&self, now: u64) -> bool {
         let Some((_, next)) = &self.paxos.accepted else {
             return false;
         };
-        // A dormant configuration removes nobody. It only hands control back to gossip.
+        // A dormant (empty) configuration removes nobody. It only makes the store take its members from
+        // gossip.
         if next.is_dormant() {
             return true;
         }
         self.configuration.seats.iter().all(|member| {
-            // A voter that stays under a new generation has already stopped serving under the old one.
+            // A voter that stays needs no wait. If its generation changes, the old one has stopped serving.
             let stays = next.seat(member.voter).is_some();
             // `Declared` is left out on purpose: the operator may be wrong, and the member may be running.
             let has_exited = matches!(

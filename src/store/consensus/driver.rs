@@ -1,7 +1,7 @@
 //! `Consensus`: drives the consensus core with a clock, the promise file, and calls to other nodes.
 //!
-//! One thread ticks the core. It starts a separate caller thread for each other node, so that a node that
-//! hangs does not delay the calls to the others.
+//! One thread passes a clock tick to the core at regular intervals. It also starts a caller thread for each
+//! other node, so that a node that hangs does not delay the calls to the others.
 //!
 //! One lock guards the core and its file. The lock is held while promises are synced, so no other node hears
 //! of a promise before it is on disk. The lock is never held during a call. Client requests do not take it,
@@ -44,7 +44,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time for which an exiting process keeps voting so that the other members can remove it.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of members to which a goodbye is sent in parallel.
+/// The number of members that an exiting process calls in parallel to announce its exit.
 const PARALLEL: usize = 32;
 
 /// What the consensus needs from the store that it belongs to. The methods are called from any thread, with
@@ -85,13 +85,13 @@ struct State {
     is_forced: bool,
     /// The core's latest report.
     report: Option<Report>,
-    /// The nodes whose caller threads have finished and have not been joined yet.
+    /// The addresses of the nodes whose caller threads have ended. `run` still has to join those threads.
     finished_callers: Vec<Location>,
 }
 
 impl Consensus {
-    /// Creates the consensus for `node`. It is active from the call of [`begin`](Consensus::begin) until
-    /// `stopped` is requested.
+    /// Creates the consensus for `node`. It becomes active when [`begin`](Consensus::begin) is called, and
+    /// ends when a shutdown is requested through `stopped`.
     pub fn new(
         node: Node,
         agreement: Arc<Agreement>,
@@ -109,8 +109,8 @@ impl Consensus {
         })
     }
 
-    /// Makes this node save its promises in `file`. If `is_forced` is true, members that do not report
-    /// shortly after the start are declared gone.
+    /// Makes this node save its promises in `file`. If `is_forced` is true (`--force-bootstrap`), this node
+    /// waits briefly for the members' reports, and then declares the silent members gone.
     pub fn use_file(&self, file: PromiseFile, is_forced: bool) {
         let mut state = self.state.lock();
         (state.file, state.is_forced) = (Some(file), is_forced);
@@ -166,7 +166,7 @@ impl Consensus {
 
     /// Ticks the core and keeps one caller thread running for each other node, until the store stops.
     pub fn run(&self) {
-        // Even a forced start gives the members that are running time to report.
+        // `--force-bootstrap` declares silent members gone, so running members first need time to report.
         let force_at = self.agreement.now() + SILENCE_MS;
         thread::scope(|scope| {
             let mut callers = BTreeMap::new();
@@ -205,8 +205,8 @@ impl Consensus {
         });
     }
 
-    /// Implements `--force-bootstrap` by declaring gone every member among `targets` that has not reported
-    /// since this process started. Only the first call has an effect.
+    /// Implements `--force-bootstrap`: if a member among `targets` has sent no report since this process
+    /// started, declares that member gone. Only the first call has an effect.
     fn declare_missing_gone_if_forced(&self, targets: &BTreeSet<Location>) {
         let is_forced = std::mem::take(&mut self.state.lock().is_forced);
         if !is_forced {
@@ -266,11 +266,11 @@ impl Consensus {
         let mut state = self.state.lock();
         let is_target = |core: &Core| core.targets().contains(to);
         while !self.stopped.is_requested() && state.core.as_ref().is_some_and(is_target) {
-            // The report is noted before the call, so a change during the call triggers the next call at once.
+            // Copy the report before the call. If it changes during the call, the next call is made at once.
             let (sent, next_call_at) = (state.report.clone(), Instant::now() + INTERVAL);
             drop(state);
-            // A firewall may let an open connection through while it rejects the new connections that the
-            // store needs. Reconnecting to a suspected member keeps it from looking reachable in that case.
+            // A firewall may keep open connections working but reject the new ones that the store needs. The
+            // member would then look reachable. So if it is suspected, test it with a new connection.
             if self.node.is_doubted(to) {
                 self.calls.close_all(to);
             }
@@ -303,13 +303,13 @@ impl Consensus {
             }
             Ok(Err(why)) => debug!("ignoring an invalid consensus reply from {to}: {why}"),
             Err(e) if e.is_unknown_method() => {
-                // Any unrelated Thrift service at that address would give the same error. Only a node of
-                // this cluster is a reason to suspend the consensus.
+                // An unknown method suggests a version without consensus, but an unrelated Thrift service
+                // would give the same error. So first check that the node belongs to this cluster.
                 if self.node.network_of(to) == Some(network) {
                     self.step(|core, now| core.on_older_program(now, to));
                 }
             }
-            // The membership layer then looks for a route around the broken link, or for proof of an exit.
+            // Tell the membership layer, which looks for a route around the broken link or proof of an exit.
             Err(e) if e.is_unreachable() => self.node.report_unreachable(to, &e),
             Err(e) => debug!("cannot exchange consensus reports with {to}: {e}"),
         }
@@ -332,7 +332,7 @@ impl Consensus {
         if let Some(file) = &mut state.file
             && let Err(e) = file.save(core.promises(), &network)
         {
-            // The core's state is ahead of the disk, so no later step may reveal it.
+            // The core now holds promises that are not on disk. Drop it, so that they are never sent.
             state.core = None;
             drop(guard);
             self.host.fail(e);
@@ -375,8 +375,8 @@ impl Consensus {
                 );
             }
         }
-        // The lease rules exclude this, unless an operator has declared a running member gone or the rates
-        // of the clocks differ too much.
+        // A node is never removed while its lease runs, unless an operator has declared it gone or the rates
+        // of the clocks differ too much. Warn if that has happened.
         if let (Some(before), Some(after)) = (before, after)
             && now < before.lease_until
             && !after.configuration.contains(&before.me)
@@ -398,7 +398,7 @@ impl Consensus {
     }
 }
 
-/// Returns the members that a node with this status is waiting for. A dormant node waits for nobody.
+/// Returns the unreachable members that keep a node with this status from serving. Empty without a status.
 fn awaited_members(status: Option<&LeaseStatus>) -> &[Location] {
     match status {
         Some(status) => &status.awaited,
@@ -412,8 +412,8 @@ fn join(caller: thread::ScopedJoinHandle<'_, ()>) {
     }
 }
 
-/// Returns the end of a message that names the `members` a node is waiting for, and says what an operator can
-/// do about them.
+/// Returns text that names the `members` for which a node is waiting, and says what an operator can do about
+/// them. The text is meant to be appended to a log line or an error message.
 pub fn waits_for(members: &[Location]) -> String {
     let mut members: Vec<String> = members.iter().map(Location::to_string).collect();
     members.sort();

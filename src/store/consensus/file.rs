@@ -103,8 +103,8 @@ impl PromiseFile {
     }
 }
 
-/// Returns the promises in a file's contents, and the name of their cluster. An error is the rest of a
-/// sentence that starts with the file's path.
+/// Decodes the contents of a promise file into the promises and the name of their cluster. An error is text
+/// such as "is damaged", which the caller puts after the file's path.
 fn decode(bytes: &[u8]) -> Result<(Promises, String), String> {
     let damaged = || "is damaged; delete this file to let the node join as a new member".to_owned();
     let (content, checksum) = bytes.split_last_chunk::<16>().ok_or_else(damaged)?;

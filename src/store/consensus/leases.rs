@@ -1,4 +1,7 @@
-//! `Leases`: the grants that a node has given and received in one epoch, and the lease that results from them.
+//! `Leases`: the grants that a node has given and received in one epoch, and the resulting lease.
+//!
+//! A grant is one member's short-lived promise not to help remove another member. A node that holds grants
+//! from a majority has a lease, which is the right to serve requests.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +10,19 @@ use super::configuration::{Configuration, Voter};
 /// How long a grant is valid for the node that receives it, measured from when that node sent its request.
 pub const LEASE_MS: u64 = 2_000;
 
-/// How long a grant binds the member that gives it. The extra 10% allow for that member's clock running
-/// faster than the receiver's clock.
+/// How long a member that gives a grant must keep its promise not to help remove the receiver. This is 10%
+/// longer than the receiver relies on the grant, in case the giver's clock runs faster.
 const BINDING_MS: u64 = LEASE_MS + LEASE_MS / 10;
 
 /// The grants of one epoch. Times are milliseconds on this node's clock.
 #[derive(Debug)]
 pub(super) struct Leases {
-    /// When this process started or learned the current configuration. Any member may have held a lease at
-    /// that time.
+    /// When this process started or learned the current configuration. Earlier grants are not recorded, so
+    /// this node assumes that it gave one to every member at this time.
     since: u64,
     /// When this node last gave a grant to each member.
     given: BTreeMap<Voter, u64>,
-    /// For each member, when this node sent the latest request that the member answered with a grant.
+    /// For each member, when this node asked for the latest grant that it has received from the member.
     received: BTreeMap<Voter, u64>,
 }
 
@@ -50,8 +53,8 @@ impl Leases {
         now < self.given.get(&voter).unwrap_or(&self.since) + BINDING_MS
     }
 
-    /// Returns the time until which this node holds valid grants from a majority of the members, or 0 if no
-    /// majority has given a grant.
+    /// Returns when this node's lease expires, which is when it stops holding valid grants from a majority of
+    /// the members. Returns 0 if fewer than a majority have given a grant.
     pub fn until(&self, configuration: &Configuration) -> u64 {
         let members = &configuration.seats;
         let mut asked_at: Vec<u64> = members
@@ -59,8 +62,8 @@ impl Leases {
             .filter_map(|member| self.received.get(&member.voter))
             .copied()
             .collect();
-        // With the newest grant first, the grant at index n / 2 completes a majority, and is the first
-        // grant of that majority to expire.
+        // Sort the grants newest first. For n members, the grants at indexes 0 to n / 2 are a majority. The
+        // last of them expires first, and so ends the lease.
         asked_at.sort_unstable_by(|one, other| other.cmp(one));
         asked_at
             .get(members.len() / 2)

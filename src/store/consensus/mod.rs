@@ -1,10 +1,10 @@
 //! Consensus on membership: with `--on-split stop`, the members of a store vote on who the next members are.
 //!
 //! The goal is that at most one side of a network partition serves requests. Gossip cannot ensure that,
-//! because each side would declare the other side down and carry on. So the rebalance takes its placements
-//! only from configurations that the members have agreed on. Gossip merely supplies the addresses of nodes
-//! and proof that a process has exited. Reads and writes do not go through the consensus. They only check
-//! that the node holds a lease.
+//! because each side would declare the other side down and carry on. So the store places keys only on nodes
+//! that the members have agreed on. Gossip merely supplies the addresses of nodes and proof that a process
+//! has exited. Reads and writes do not go through the consensus. They only check that the node holds a lease
+//! (a short-lived right to serve requests).
 //!
 //! # Terms
 //!
@@ -47,7 +47,7 @@
 //! ```text
 //! A                                     B                     C (cut off)
 //! |                                     |                     its lease expires, it stops serving
-//! |<------ C is unheard for 2.5 s ----->|
+//! |<-- no contact with C for 2.5 s ---->|
 //! |------- promised ballot 1 ---------->|
 //! |<------ promised ballot 1 -----------|
 //! |------- accepted {A, B} ------------>|
@@ -57,13 +57,13 @@
 //!
 //! # Why leases are safe
 //!
-//! A node may serve for [`LEASE_MS`] after it asked for grants that a majority of the members then gave.
-//! Three rules ensure that no configuration removes the node while that lease is still running:
+//! A node asks all members for grants. If a majority gives them, the node may serve for [`LEASE_MS`], counted
+//! from when it asked. Three rules ensure that the node stays a member while that lease is running:
 //!
 //! 1. A member that has accepted a next configuration gives no more grants, not even to itself.
 //! 2. If the next configuration removes nodes, a member's vote only counts once its grants to those nodes
-//!    have expired. Every quorum shares a member with every majority. So when a quorum of votes counts,
-//!    every lease that a removed node obtained in this epoch has expired.
+//!    have expired. The quorum that votes and the majority that granted a lease always share a member. So
+//!    once the votes of a quorum count, every lease that a removed node obtained in this epoch has expired.
 //! 3. A member that starts, or learns a new configuration, acts as if it had just given a grant to every
 //!    member. This covers leases from earlier epochs, and grants that it forgot in a restart.
 //!
@@ -82,9 +82,9 @@
 //!
 //! A node is *dormant* if it has no configuration, or a configuration without members. Its store then
 //! follows gossip, and uses the simpler [`quorum`](super::partitions::quorum) protocol of older versions.
-//! Once the store has settled in a placement whose members all send reports, that placement becomes the
-//! first configuration of a new era. When a node without consensus joins, the members vote to become dormant
-//! again.
+//! Consensus starts once the store has finished rebalancing and all of its nodes send reports. Those nodes
+//! form the first configuration of a new era. When a node that does not support consensus joins, the members
+//! vote to become dormant again.
 //!
 //! # Why not Raft
 //!

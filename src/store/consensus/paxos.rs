@@ -35,7 +35,8 @@ impl<V: Clone> PaxosState<V> {
     /// Accepts the value that `other` has accepted, unless this member has promised a higher ballot. Then
     /// promises the ballot that `other` has promised, if it is higher.
     pub fn follow(&mut self, other: &PaxosState<V>) {
-        // Accepting comes first, because the other member's newer promise would rule out its own value.
+        // Accept first. Once this member has copied the other's newer promise, it would have to reject the
+        // value.
         if other.accepted_in() >= Some(self.promised) {
             self.accepted.clone_from(&other.accepted);
         }
@@ -53,7 +54,7 @@ impl<V: Clone> PaxosState<V> {
         wanted: Option<V>,
     ) {
         let ballot = self.promised;
-        // A ballot must never have two values, so only its owner proposes, and only once.
+        // A ballot must never have two values, so only the member that started it proposes, and only once.
         if ballot.round == 0 || ballot.voter != me || self.accepted_in() == Some(ballot) {
             return;
         }

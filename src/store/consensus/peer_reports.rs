@@ -8,8 +8,8 @@ use super::report::Report;
 /// Two nodes are *in contact* if calls in both directions have succeeded within this time.
 pub(super) const CONTACT_MS: u64 = 1_500;
 
-/// A member may be removed after this long without contact. The time is longer than a grant binds its giver,
-/// so votes to remove a silent member normally count immediately.
+/// A member may be removed after this long without contact. All grants to the member (promises not to remove
+/// it) have normally expired by then, so the votes to remove it count immediately.
 pub(super) const SILENCE_MS: u64 = 2_500;
 
 /// How a report reached this node.
@@ -46,8 +46,8 @@ impl PeerReports {
             Direction::Request => called_at = Some(now),
             Direction::Reply => replied_at = Some(now),
         }
-        // An exiting process does not accept calls, but it still votes in the calls that it makes. Its
-        // goodbye counts as a reply so that it stays in contact and can be part of a quorum.
+        // An exiting process no longer answers calls, but it still sends its votes in its own calls. Treat
+        // such a call as a reply too, so that the process stays in contact and can be part of a quorum.
         if report.is_goodbye {
             replied_at = Some(now);
         }
@@ -61,7 +61,7 @@ impl PeerReports {
         }
     }
 
-    /// Forgets the nodes that have been silent for `SILENCE_MS` and are neither members nor absent members.
+    /// Forgets the nodes that have been silent for `SILENCE_MS`, except for members and absent members.
     pub fn prune(&mut self, now: u64, configuration: &Configuration) {
         self.0.retain(|voter, peer| {
             let heard_at = peer.called_at.max(peer.replied_at);
@@ -89,7 +89,8 @@ impl PeerReports {
         contact_at.is_some_and(|at| now < at + within)
     }
 
-    /// Returns the reports of the nodes that are in contact, have the configuration `id`, and are not exiting.
+    /// Returns the reports of the nodes that are in contact, have the configuration `id`, and are not
+    /// exiting.
     pub fn current(&self, now: u64, id: ConfigurationId) -> impl Iterator<Item = &Report> {
         self.reports().filter(move |report| {
             let has_contact = self.has_contact(now, report.sender.voter, CONTACT_MS);

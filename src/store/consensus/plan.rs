@@ -21,15 +21,16 @@ pub(super) struct Plan<'a> {
     pub reports: Vec<&'a Report>,
     /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
-    /// The placement in which this node's store is settled, or `None` if the store is not settled.
+    /// The nodes that hold the keys, or `None` unless this node's store has finished rebalancing and serves.
     pub settled: Option<&'a BTreeSet<NodeId>>,
     /// True if a node on the ring runs a version without consensus.
     pub has_older_nodes: bool,
 }
 
 impl Plan<'_> {
-    /// Returns the first configuration of a new era, which consists of the nodes of the settled placement.
-    /// Returns `None` unless this node is the first node of that placement and all its nodes serve in it.
+    /// Returns the configuration with which consensus starts. Its members are the nodes that now hold the
+    /// keys (the settled placement). Returns `None` unless this node is the first of them, and all of them
+    /// report that they serve in that placement.
     pub fn first(&self) -> Option<Configuration> {
         let (settled, me) = (self.settled?, &self.own.sender);
         let covers_ring = settled.iter().map(|node| &node.location).eq(self.ring);
@@ -80,7 +81,7 @@ impl Plan<'_> {
         };
         let leaves_too_early =
             members.iter().all(|member| member.is_leaving) && self.ring.iter().any(is_joining);
-        // An empty list would mean that consensus is dormant, so the last members are never removed.
+        // Never remove the last members, because an empty list would turn the consensus off.
         if members.is_empty() || leaves_too_early {
             members.clone_from(&current.seats);
         }
@@ -89,8 +90,8 @@ impl Plan<'_> {
             if !self.has_older_nodes {
                 return None;
             }
-            // Becoming dormant does not wait for leases to expire. It is therefore proposed only when no
-            // other change, such as removing an unreachable member, is due.
+            // Turn the consensus off with an empty list, because an older node cannot take part. This step
+            // does not wait for leases to expire, so it must come after all other changes, such as removals.
             members.clear();
         }
         Some(Configuration {
@@ -154,8 +155,8 @@ impl Plan<'_> {
 
     /// Adds the nodes that want to join to `members`.
     fn admit(&self, members: &mut Vec<VotingMember>) {
-        // The existing members must remain a majority, so that the cluster keeps its quorum if all the new
-        // nodes disappear again. A single member is the exception, because it could otherwise never grow.
+        // Limit the additions so that the existing members remain a majority, and keep their quorum if all
+        // the new nodes disappear again. A cluster of one may still add one node, or it could never grow.
         let limit = match members.len() {
             0 => MAX_VOTING_MEMBERS,
             kept => (2 * kept - 1).clamp(2, MAX_VOTING_MEMBERS),
@@ -170,14 +171,16 @@ impl Plan<'_> {
                 && members
                     .iter()
                     .all(|member| member.node.location != joiner.node.location);
-            // An absent member is admitted even if it is leaving, because it may have keys to hand over.
+            // A removed member that returns is added even if it is leaving, because it may have keys to hand
+            // over.
             if is_new && members.len() < limit && (was_absent || !joiner.is_leaving) {
                 members.push(joiner.clone());
             }
         }
     }
 
-    /// Returns the absent members of a next configuration that has these `members`.
+    /// Returns the absent list of a next configuration with these `members`. It names the removed members
+    /// that may return and whose keys may still be needed.
     fn absent(&self, members: &[VotingMember]) -> Vec<VotingMember> {
         let current = self.current;
         let placement = current.placement();

@@ -12,7 +12,7 @@ use crate::store::placement::NodeId;
 pub struct Report {
     /// The sender as a member. If it is not a member yet, this is the entry that it asks to have added.
     pub sender: VotingMember,
-    /// The generation by which gossip knows the sender's process.
+    /// The generation number that identifies the sender's process in gossip. It can differ from `sender`'s.
     pub gossip_generation: i64,
     /// True if the sender is exiting. It still votes, but it does not serve requests or make proposals.
     pub is_goodbye: bool,
@@ -22,14 +22,15 @@ pub struct Report {
     pub configuration: Option<Configuration>,
     /// The sender's vote on the next configuration.
     pub synod: PaxosState<Configuration>,
-    /// True once the sender's grants have expired for all members that its accepted configuration removes.
+    /// True once the sender's vote may be counted: no member that it votes to remove still relies on its
+    /// grant.
     pub vote_counts: bool,
     /// The members with which the sender has had no contact for so long that it wants them removed.
     pub unheard: Vec<Voter>,
     /// The members that the sender knows to have exited or to have been declared gone.
     pub fates: ExitStatuses,
-    /// While the sender is dormant, the last placement in which it served. Empty otherwise.
+    /// While the sender is not using consensus, the nodes that held the keys when it last served. Else empty.
     pub served: BTreeSet<NodeId>,
-    /// True in a reply if the sender gives the caller a grant towards its lease.
+    /// True in a reply if the sender gives the caller a grant. Grants from a majority let the caller serve.
     pub grants: bool,
 }

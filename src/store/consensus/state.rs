@@ -11,7 +11,7 @@ use crate::store::placement::NodeId;
 /// What gossip and the store on this node currently know. The core receives it with every tick.
 #[derive(Debug, Clone, Default)]
 pub struct LocalView {
-    /// The generation by which gossip knows this process.
+    /// The generation number that identifies this process in gossip.
     pub generation: i64,
     /// True if this node has been asked to leave the cluster.
     pub is_leaving: bool,
@@ -19,7 +19,7 @@ pub struct LocalView {
     pub ring: BTreeSet<Location>,
     /// The processes that are proven to have exited, each identified by its address and gossip generation.
     pub ended: Vec<(Location, i64)>,
-    /// The current placement, or `None` if the store is not serving requests in it.
+    /// The nodes that currently hold the keys (the placement), or `None` if the store is not serving in it.
     pub serving: Option<BTreeSet<NodeId>>,
     /// True if the store has finished rebalancing to the current placement.
     pub is_settled: bool,

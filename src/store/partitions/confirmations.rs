@@ -1,7 +1,8 @@
 //! `Confirmations`: the thread and the calls that run the [`Quorum`] protocol.
 //!
-//! They are used only with `--on-split stop`, and only while the consensus is dormant, for example because a
-//! member runs a version without consensus.
+//! A confirmation is one member's short-lived permission for another member to serve. Confirmations are used
+//! only with `--on-split stop`, and only while the consensus is turned off, for example because a member runs
+//! a version without consensus.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -22,11 +23,12 @@ use crate::sys::{Instant, Mutex};
 /// The pause between two rounds of requests while this node has enough confirmations.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause between two rounds while this node has too few confirmations. It is also how often the thread
-/// checks for a new placement during a pause.
+/// The pause between two rounds of requests while this node has too few confirmations. During any pause, the
+/// thread also checks this often whether the members have changed.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// The longest pause between two checks of whether confirmations are needed, while they are not.
+/// While confirmations are not in use, the thread checks at least this often whether they have become
+/// necessary.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of members that are asked in parallel.
@@ -62,13 +64,15 @@ impl Confirmations {
         self.refuses_calls.load(Relaxed)
     }
 
-    /// Answers a member's request for a confirmation. Returns true if this node confirms it. Never blocks.
+    /// Answers a member that asks for a confirmation (a short-lived permission to serve). Returns true if
+    /// this node gives it. Never blocks.
     pub fn confirm(&self, member: &NodeId, placement_id: u64) -> bool {
         let (routing, out_of_reach) = (self.view.routing(), self.view.out_of_reach());
         let asked = (member, placement_id);
         let mut quorum = self.quorum.lock();
-        // A node that follows the consensus confirms nobody, because its votes ignore confirmations. The
-        // snapshot is checked under the lock, so that a placement this node has just left is not confirmed.
+        // A node that uses the consensus gives no confirmations, because it could vote to remove a member
+        // that still relies on one. Check under the lock that `routing` is the latest snapshot, so that this
+        // node does not confirm a placement that it has just replaced.
         self.view.agreement.lease_status().is_none()
             && self.view.is_latest(&routing)
             && quorum.confirm(self.view.clock_ms(), asked, &routing, &out_of_reach)
@@ -124,13 +128,14 @@ impl Confirmations {
         }
     }
 
-    /// Returns true if the cluster uses `--on-split stop` and the consensus is dormant.
+    /// Returns true if the cluster uses `--on-split stop` and the consensus is turned off.
     fn needs_confirmations(&self) -> bool {
         let routing = self.view.routing();
         routing.stops_on_split() && !routing.is_agreed()
     }
 
-    /// Asks the members of every placement in use to confirm this node's current placement.
+    /// Asks the other members to confirm this node's current placement (the set of nodes that hold the keys).
+    /// During a rebalance, the members of the earlier placements are asked too.
     fn ask_for_confirmations(&self) {
         let routing = self.view.routing().clone();
         let current = routing.current();
@@ -141,8 +146,8 @@ impl Confirmations {
         peers.retain(|node| !routing.is_gone(node));
         self.update_quorum();
         parallel_map(&peers, PARALLEL, |peer| {
-            // A confirmation counts from before the request. If it counted from the reply, a delayed reply
-            // would let this node serve after the peer's promise has expired.
+            // Measure a confirmation's lifetime from before the request is sent. If it were measured from the
+            // reply, a delayed reply would let this node serve after the peer's promise has expired.
             let asked_at = self.view.clock_ms();
             let confirmed = self.calls.call(&peer.location, |client| {
                 client.confirm(routing.me().into(), current.id() as i64)

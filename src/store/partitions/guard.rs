@@ -1,9 +1,9 @@
 //! `PartitionGuard`: refuses the client calls that are unsafe while other members are absent.
 //!
-//! - The guard refuses every call if the cluster uses `--on-split stop` and this node cannot reach a majority.
-//! - It also refuses every call while the cluster is restarting from disk and is waiting for members to start.
-//! - It refuses to report a key as missing while so many members are out of reach that they could be all the
-//!   replicas of the key. The key may then exist on the other side of a network partition.
+//! - With `--on-split stop`, the guard refuses every call if this node cannot reach a majority.
+//! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
+//! - It refuses to report a key as missing if all replicas of the key could be among the unreachable members.
+//!   The key may then exist on the other side of a network partition.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -24,16 +24,16 @@ use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 use crate::sys::{Instant, Mutex};
 
-/// The longest time that it takes to prove that the process of a down member has exited, provided that another
-/// member runs on the same host and can check.
+/// How long it can take to prove that a down member's process has exited. The proof needs another member on
+/// the same host, which can check the process.
 const PROOF_TIME: Duration = Duration::from_millis(500);
 
 /// The reason that a node without a quorum gives when it refuses a call.
 const NO_QUORUM: &str = "this node cannot reach a majority of the members and has stopped serving \
                          (--on-split stop); try a node on the other side of the network partition";
 
-/// How long a restarted node waits for the members that it knew before it reports them as missing. Until they
-/// answer, the node cannot tell a running cluster from a cluster that has shut down.
+/// How long a restarted node waits for its former members to answer before it reports them as missing. Until
+/// they answer, the node cannot tell whether the cluster is running or has shut down.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 
 /// Decides whether this node may answer a client's call. Shared between threads.
@@ -41,13 +41,13 @@ pub(crate) struct PartitionGuard {
     view: Arc<View>,
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
-    /// The size of `counted_members`, which requests can read without a lock. It is 0 until this node has a
-    /// placement list.
+    /// The size of `counted_members`, stored separately so that requests can read it without a lock. It is 0
+    /// until this node has learned which nodes hold the keys.
     members_before_partition: AtomicUsize,
     /// The members that the cluster had before any member went out of reach. The lock is held only to compare
     /// and replace the set.
     counted_members: Mutex<BTreeSet<Location>>,
-    /// The time at which `SEARCH_TIME` ends. It is set when this node first finds that members are missing.
+    /// The deadline after which silent members are reported as missing. It is set on first use.
     search_deadline: OnceLock<Instant>,
 }
 
@@ -67,8 +67,9 @@ impl PartitionGuard {
         })
     }
 
-    /// Counts a client's call for the throttle, and checks that this node may accept the call. Blocks only in
-    /// the first seconds after a restart, while the node is looking for its members.
+    /// Checks that this node may accept a client's call. Also counts the call, so that the throttle knows how
+    /// busy the node is. Blocks only in the first seconds after a restart, while the node looks for its
+    /// members.
     ///
     /// # Errors
     /// Fails if this node has stopped serving for lack of a quorum, or if too many members are missing to
@@ -95,21 +96,22 @@ impl PartitionGuard {
     /// Checks that this node may report a key as missing.
     ///
     /// # Errors
-    /// Fails if so many members are out of reach that they could be all the replicas of a key.
+    /// Fails if so many members are unreachable that all replicas of a key could be among them.
     pub fn check_missing(&self) -> Result<(), StoreError> {
         let out_of_reach = self.view.node.out_of_reach_count();
         let members = self.members_before_partition.load(Relaxed).max(1);
         let routing = self.view.routing();
-        // Under consensus, no node answers for a key whose replicas are all out of reach. A read that has
-        // found no entry can therefore be trusted.
+        // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
+        // has found no entry, the key really is missing.
         if routing.is_agreed() {
             return Ok(());
         }
         let Some(replicas) = routing.replicas() else {
             return Ok(());
         };
-        // A cluster with fewer members than the replication factor keeps only one replica per member. Without
-        // the minimum, a node that has just joined a single member would call that member's keys missing.
+        // In a cluster with fewer members than the replication factor, a key has only `members` replicas.
+        // Without `min`, a node that joined a cluster of one and then lost contact with that member would
+        // report the member's keys as missing.
         if out_of_reach >= replicas.min(members) {
             return Err(RefusalKind::Unavailable.because(format!(
                 "keys may be on the other side of a network partition, because this node cannot reach {} \
@@ -120,8 +122,8 @@ impl PartitionGuard {
         Ok(())
     }
 
-    /// Works like [`check_missing`](PartitionGuard::check_missing), but first waits briefly if a member has only
-    /// just gone out of reach. The wait ends at `deadline` at the latest.
+    /// Works like [`check_missing`](PartitionGuard::check_missing), but first waits briefly if a member has
+    /// only just gone out of reach. The wait ends at `deadline` at the latest.
     pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), StoreError> {
         // A member that has crashed counts as out of reach until its exit is proven. Waiting for that proof
         // avoids refusing reads when there is no network partition.
@@ -139,7 +141,8 @@ impl PartitionGuard {
 
     /// Updates the set of members that the cluster had before any member went out of reach.
     ///
-    /// A node that has not settled yet starts from the last settled placement that it has heard of.
+    /// The first call takes the members from the placement that routes reads, and adds the unreachable
+    /// members.
     pub fn remember_members(&self, routing: &Routing) {
         let Some(read) = routing.read_placement() else {
             return;
@@ -148,7 +151,8 @@ impl PartitionGuard {
         let out_of_reach = self.view.out_of_reach();
         let mut counted = self.counted_members.lock();
         if counted.is_empty() {
-            // This node may have joined during a partition, when the placement already lacked the other side.
+            // Add the unreachable members too. If this node joined during a partition, its placement omits
+            // them.
             counted.extend(members.into_iter().chain(out_of_reach));
         } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
             // While members are out of reach, the set must not shrink, or this side would take itself for the
@@ -164,7 +168,7 @@ impl PartitionGuard {
     }
 
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list
-    /// that was logged last, and nothing is logged unless the list has changed.
+    /// that was logged last. The members are logged again only if the list has changed.
     pub fn log_missing_members(&self, reported: &mut Vec<NodeId>) {
         let routing = self.view.routing();
         if routing.missing() != reported.as_slice() && Instant::now() >= self.search_deadline() {
@@ -175,8 +179,8 @@ impl PartitionGuard {
         }
     }
 
-    /// Checks that the cluster is running or has enough members to be restored from disk. Blocks until the
-    /// search deadline at most.
+    /// Checks that the cluster is running or has enough members to be restored from disk. If members are
+    /// missing, waits for them until the search deadline (a few seconds after the restart).
     ///
     /// # Errors
     /// Fails if too many members are still missing at that deadline.
@@ -193,8 +197,8 @@ impl PartitionGuard {
         }
     }
 
-    /// Returns the time from which members that have not answered are reported as missing. The first call
-    /// starts the timer.
+    /// Returns the deadline after which members that have not answered are reported as missing. The first
+    /// call sets the deadline to `SEARCH_TIME` from now.
     fn search_deadline(&self) -> Instant {
         *self
             .search_deadline

@@ -8,10 +8,10 @@
 //! value is still a replica of the key, that node counts it, because it has certainly seen both versions.
 //! Otherwise the key's primary counts it, because the primary has fetched the key from all former replicas.
 //!
-//! A member that hung was unreachable too, and returns with older values, but those were overwritten in the
-//! normal way and are not losses. The difference is that in a partition *both* sides keep running, and each
-//! side declares the replicas on the other side down so that it can write. A node therefore counts losses only
-//! if it could not reach other members and was itself declared down while it was running.
+//! A member that hung also returns with older values. Those are not losses, because they were overwritten in
+//! the normal way. In a partition, by contrast, *both* sides keep running, and each side declares the other
+//! side down so that it can write. A node therefore counts losses only if it could not reach other members
+//! and was itself declared down while it was running.
 //!
 //! The count is a lower bound. A key is missed if its replicas restart before the cluster has settled, or if
 //! the winning value reaches them as a client's write instead of through the rebalance.
@@ -45,8 +45,8 @@ pub struct PartitionLosses {
     /// The estimated start of the current partition, or 0 if there is none. Values that were written earlier
     /// do not count as losses.
     since: AtomicI64,
-    /// The keys that lost a value in this partition. Maps each key's point on the ring to the writer id of
-    /// the lost value.
+    /// The keys that lost a value in this partition. Maps each key's point on the ring to the id of the node
+    /// that wrote the lost value (its writer id).
     writers: Mutex<BTreeMap<u32, u16>>,
     /// The address of each member at the start of the partition, by writer id. The lock is held only briefly.
     members: Mutex<BTreeMap<u16, Location>>,
@@ -107,8 +107,9 @@ impl PartitionLosses {
         }
     }
 
-    /// Translates a writer id from the time of the partition into the same node's writer id in `placement`.
-    /// The two can differ, because a node that was declared down returns with a new generation.
+    /// Returns the id that marks a node's writes in `placement`, given the id `writer` that the node had
+    /// during the partition. The two can differ, because a node that was declared down rejoins with a new
+    /// generation.
     fn writer_in(&self, placement: &Placement, writer: u16) -> u16 {
         let members = self.members.lock();
         let is_writer = |node: &&NodeId| members.get(&writer) == Some(&node.location);
@@ -122,8 +123,8 @@ impl PartitionLosses {
     }
 
     /// Stops recording, because the cluster has settled. Returns the number of recorded keys that this node
-    /// is responsible for, and adds it to the total. `is_mine` decides that from a key's point on the ring
-    /// and the writer id of its lost value.
+    /// must count, and adds it to the total. `is_mine` selects those keys, so that no two nodes count the
+    /// same key. It receives a key's point on the ring and the id of the node that wrote the lost value.
     pub fn end(&self, is_mine: impl Fn(u32, u16) -> bool) -> usize {
         self.since.store(0, Relaxed);
         let writers = std::mem::take(&mut *self.writers.lock());
@@ -136,7 +137,7 @@ impl PartitionLosses {
     }
 
     /// Records a loss for the key at `point`, if its two versions differ and the lower version was written
-    /// during the partition. Returns true if the key was recorded by this call and not before.
+    /// during the partition. Returns true if the key is newly recorded.
     pub fn record(&self, point: u32, one: i64, other: i64) -> bool {
         let since = self.since.load(Relaxed);
         let lost = one.min(other);

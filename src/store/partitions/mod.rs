@@ -8,8 +8,8 @@
 //! [`consensus`](super::consensus). If any member runs a version without consensus, nodes need confirmations
 //! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.
 //!
-//! In both modes, a key is never reported as missing if it may exist on the other side of a partition
-//! (`guard`). This module depends on `cluster`.
+//! In both modes, `guard` keeps a node from reporting a key as missing if the key may exist on the other side
+//! of a partition. This module depends on `cluster`.
 
 pub(super) mod confirmations;
 pub(super) mod guard;

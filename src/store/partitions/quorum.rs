@@ -1,9 +1,9 @@
 //! `Quorum`: implements `--on-split stop` while a member runs a version without
 //! [`consensus`](crate::store::consensus). A node serves only while a majority of the members confirm it.
 //!
-//! Several times a second, each node asks the other members to confirm its placement. A member confirms if it
-//! has the same placement. By confirming, it promises that for the next [`LEASE_MS`] it will not confirm any
-//! node that has continued without the node that asked.
+//! Several times a second, each node asks the other members to confirm its placement (the set of nodes that
+//! hold the keys). A member confirms if it has the same placement. When A confirms B, A makes a promise for
+//! the next [`LEASE_MS`]: it will confirm only nodes that still count B as a member.
 //!
 //! During a rebalance a node uses several placements, and it needs recent confirmations from a majority of
 //! each of them. This is the idea of Raft's joint consensus (Ongaro and Ousterhout, 2014, section 6). Members
@@ -25,8 +25,8 @@ use crate::store::rebalance::Routing;
 /// takes to declare a silent member down.
 pub const LEASE_MS: u64 = 2_000;
 
-/// After this long without enough confirmations, a node refuses requests instead of letting them wait. The
-/// grace period is needed because confirmations are briefly missing whenever the members change.
+/// After this long without enough confirmations, a node refuses requests instead of letting them wait. It
+/// does not refuse at once, because every change of the members leaves it briefly without confirmations.
 const PATIENCE_MS: u64 = 1_000;
 
 /// The confirmations that one node has received and given. Times are milliseconds on that node's clock.
@@ -36,13 +36,13 @@ pub struct Quorum {
     confirmed: BTreeMap<NodeId, (u64, Arc<Placement>)>,
     /// When this node last confirmed each member.
     promised: BTreeMap<NodeId, u64>,
-    /// Since when this node has lacked the confirmations that it needs to serve.
+    /// When this node ran short of the confirmations that it needs to serve, or `None` while it has enough.
     lost_at: Option<u64>,
 }
 
 impl Quorum {
-    /// Decides whether to confirm `member`, whose placement has the id `placement_id`. If so, records the
-    /// promise and returns true.
+    /// Decides whether to give `member` a confirmation (a short-lived permission to serve). `placement_id`
+    /// identifies the member's placement. If the confirmation is given, records it and returns true.
     pub fn confirm(
         &mut self,
         now: u64,
@@ -50,8 +50,8 @@ impl Quorum {
         routing: &Routing,
         out_of_reach: &[Location],
     ) -> bool {
-        // A member that is leaving is confirmed although it is not in the placement. It must be able to
-        // commit its pending writes and to hand its keys over.
+        // `member` does not have to be in the placement. A member that is leaving is no longer in it, but
+        // still needs confirmations to commit its pending writes and to hand its keys over to the others.
         let is_same = routing.current().id() == placement_id && !routing.is_gone(member);
         if !is_same || self.is_bound_to_unreachable(now, out_of_reach) {
             return false;
@@ -66,8 +66,8 @@ impl Quorum {
         self.confirmed.insert(member, (asked_at, placement));
     }
 
-    /// Returns the time until which this node may serve with the snapshot `routing`, or 0 if it lacks the
-    /// confirmations for that.
+    /// Returns the deadline after which this node must stop serving with the snapshot `routing`, or 0 if it
+    /// has too few confirmations to serve at all.
     pub fn until(&mut self, now: u64, routing: &Routing, out_of_reach: &[Location]) -> u64 {
         // An unreachable member may still be serving on a confirmation from this node. If this node served
         // without that member already, both sides of the partition would be serving.
@@ -76,8 +76,8 @@ impl Quorum {
         }
         let is_out_of_reach =
             |node: &NodeId| routing.is_gone(node) && out_of_reach.contains(&node.location);
-        // A peer that confirmed a placement containing the unreachable member may be confirming that member
-        // too. Such a confirmation is no permission to continue without the member, so it is discarded.
+        // Discard confirmations of placements that include an unreachable member. The peer that gave such a
+        // confirmation may be confirming that member too, and then both sides of the partition would serve.
         let has_out_of_reach = |placement: &Placement| placement.members().any(is_out_of_reach);
         self.confirmed
             .retain(|node, (_, placement)| !routing.is_gone(node) && !has_out_of_reach(placement));
@@ -94,8 +94,9 @@ impl Quorum {
                     expiries.push(0);
                 }
             }
-            // With the latest expiry first, the entry at index n / 2 completes a majority. The list is empty
-            // if all members have left, and then there is nobody to ask.
+            // Sort the expiries latest first. Of n entries, those at indexes 0 to n / 2 are a majority, and
+            // the last of them expires first. If all members have left, the list is empty and no deadline
+            // applies.
             expiries.sort_unstable_by(|one, other| other.cmp(one));
             expiries
                 .get(expiries.len() / 2)
@@ -107,7 +108,7 @@ impl Quorum {
     }
 
     /// Returns true if this node has lacked confirmations for longer than a normal membership change takes.
-    /// `until` is the time until which the node may serve.
+    /// `until` is the deadline at which the node's confirmations stop permitting it to serve.
     pub fn is_lost(&mut self, now: u64, until: u64) -> bool {
         if now < until {
             self.lost_at = None;

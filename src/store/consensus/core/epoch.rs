@@ -11,12 +11,13 @@ use crate::store::consensus::report::Report;
 /// smaller voter id, and one turn for each round that has been started in this epoch.
 const TURN_MS: u64 = 200;
 
-/// The limit on the turns that a member waits for other members, and also on the turns for earlier rounds.
+/// The most turns that a member waits for members with smaller ids. The same limit applies separately to the
+/// turns that it waits for earlier rounds.
 const MAX_TURNS: u64 = 8;
 
 impl Core {
-    /// Switches to a dormant configuration without a vote. This is used when the members of the current
-    /// configuration are unable to choose a successor.
+    /// Turns the consensus off without a vote, by adopting a dormant (empty) configuration. This is used when
+    /// the current members are unable to choose a next configuration.
     pub(super) fn become_dormant(&mut self, now: u64) {
         // The higher epoch makes the other nodes adopt the dormant configuration when they see it.
         let mut id = self.configuration.stamp;
@@ -45,11 +46,13 @@ impl Core {
         }
         self.exit_statuses
             .retain(|node, _| next.known().any(|member| member.node == *node));
-        // A node that was not a member until now must listen for a while before it calls others silent.
+        // A new member has had no time to hear from the others, so it must wait before it reports any as
+        // silent.
         if before.is_dormant() || !before.contains(me) {
             self.lacked_quorum_at = now;
         }
-        // Placements come from gossip again, so this node must use the generation that gossip knows.
+        // The store takes its members from gossip again, so this node must use the generation that gossip
+        // knows.
         if next.is_dormant() {
             me.generation = self.view.generation;
         }
@@ -62,7 +65,8 @@ impl Core {
         self.waiting = None;
     }
 
-    /// Gives a grant to the member `to` if that is allowed. Returns true if the grant was given.
+    /// Gives the member `to` a grant (a short-lived promise not to help remove it), if that is allowed.
+    /// Returns true if the grant was given.
     pub(super) fn grant(&mut self, now: u64, to: &VotingMember) -> bool {
         // Once this node has accepted a next configuration, others may count its vote at any moment. A
         // later grant could extend the lease of a member that the vote removes.
@@ -83,15 +87,15 @@ impl Core {
 
     /// Makes all the progress that is possible now: works on the next decision, and renews the lease.
     pub(super) fn advance(&mut self, now: u64, random: u64) {
-        // The others treat a goodbye as proof of an exit and do not wait for this node's lease to expire.
-        // So it must never obtain a lease again.
+        // Once this node has announced its exit, the others may remove it without waiting for its lease to
+        // expire. So it must never obtain a lease again.
         if self.has_said_goodbye {
             return;
         }
         if let Some(next) = self.decide(now, random) {
             self.learn(now, next);
         }
-        // This node is part of its own majority, and the same rules apply to its grant to itself.
+        // This node counts towards its own majority, so it gives itself a grant under the usual rules.
         if self.grant(now, &self.me.clone()) {
             self.leases.receive(now, self.me.voter);
         }
@@ -122,8 +126,8 @@ impl Core {
         let rank = smaller_voters
             .filter(|voter| current.seat(*voter).is_some())
             .count() as u64;
-        // An accepted configuration must be carried through even if the reason for it has disappeared,
-        // because this node gives no grants until the epoch ends.
+        // After accepting a configuration, this node gives no grants until a decision is made. So it must
+        // press for a decision even if it no longer wants a change, or the members' leases could run out.
         let needs_decision = wanted.is_some() || self.paxos.accepted.is_some();
         // Without a quorum a ballot cannot succeed, and would only drive the round number up.
         if needs_decision && self.had_quorum_at == now {
@@ -153,7 +157,7 @@ impl Core {
     }
 
     /// Starts a ballot if this node has waited long enough for other members to reach a decision. `rank` is
-    /// the number of reachable members that have a smaller voter id.
+    /// the number of reachable members that have a smaller voter id, and so get their turn first.
     fn begin_ballot_in_turn(&mut self, now: u64, rank: u64, random: u64) {
         // The wait starts again with every higher ballot, to give that ballot time to finish.
         let ballot = self.paxos.promised;

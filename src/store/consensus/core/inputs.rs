@@ -38,7 +38,8 @@ impl Core {
         self.advance(now, random);
     }
 
-    /// Handles another node's report and returns the reply, which may grant a lease.
+    /// Handles another node's report and returns the reply, which may include a grant towards that node's
+    /// lease.
     pub fn on_request(&mut self, now: u64, request: &Report, random: u64) -> Report {
         self.merge_report(now, request, Direction::Request);
         self.advance(now, random);
@@ -63,12 +64,13 @@ impl Core {
         let current_id = self.configuration.stamp;
         // A grant is valid only for the epoch in which it was given, and for the generation that asked.
         if reply.grants && reply.stamp == current_id && request.sender.node == self.me.node {
-            // The grant counts from the request. The reply may have been delayed, or this process paused,
-            // for so long that the sender already regards the grant as expired.
+            // Measure the grant's lifetime from when the request was sent. The reply may have been delayed,
+            // or this process paused, for so long that the sender already regards the grant as expired.
             self.leases.receive(asked_at, sender.voter);
         }
-        // If this node already had the configuration when it sent the request, the reply is newer than the
-        // configuration. Otherwise it might come from a process that ran before the current members did.
+        // The next two checks need a reply that was sent after the current configuration was chosen. That is
+        // certain only if this node had the configuration when it asked. An earlier reply could come from a
+        // process that a current member has since replaced.
         if request.stamp == current_id {
             self.note_replaced_members(sender);
             if declines(&self.configuration, sender.voter, &reply.served) {
@@ -86,8 +88,8 @@ impl Core {
         let downgraded = members
             .iter()
             .filter(|member| self.older_nodes.contains(&member.node.location));
-        // Normally the members vote to become dormant. If half of them have been replaced by older
-        // versions, no majority is left to vote or to grant leases, and the store would stop forever.
+        // Normally the members vote to turn the consensus off. If half of them now run older versions, no
+        // majority is left to vote or to grant leases. The store would stop forever, so skip the vote.
         if !members.is_empty() && 2 * downgraded.count() >= members.len() {
             self.become_dormant(now);
         }
@@ -113,11 +115,11 @@ impl Core {
         self.lease_until = 0;
     }
 
-    /// Records the exit of every member whose process gossip has proven to have exited.
+    /// Records a member's exit if gossip has proof that the member's process has exited.
     fn note_proven_exits(&mut self, view: &LocalView) {
         for member in self.configuration.known() {
-            // Gossip may know the process by another generation than the configuration does. Only the
-            // member's own report links the two. The address alone could refer to an earlier process.
+            // Gossip and the configuration may use different generation numbers for one process. The member's
+            // own report has both. Matching by address alone could mistake an earlier process for the member.
             let Some(report) = self.peers.report_of(member.voter) else {
                 continue;
             };
@@ -163,8 +165,8 @@ impl Core {
         if sender.voter == self.me.voter {
             return;
         }
-        // This comes before the report is recorded. Otherwise the first reports after a pause would restore
-        // contact, and this node would never notice that it had been cut off.
+        // Check for lost contact before recording the report. Otherwise the first reports after a pause would
+        // restore contact, and this node would never notice that it had been cut off.
         self.note_contact(now);
         self.older_nodes.remove(&sender.node.location);
         self.peers.record(now, report, direction);
@@ -186,7 +188,7 @@ impl Core {
                 record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
-        // Only members promise and accept.
+        // Only members take part in Paxos, so a node that is still joining ignores the sender's vote.
         if self.configuration.seat(self.me.voter).is_some() {
             self.paxos.follow(&report.synod);
         }
@@ -214,9 +216,9 @@ fn record_exit(statuses: &mut ExitStatuses, member: &VotingMember, status: ExitS
 /// Returns true if `voter`, which last served in the placement `served`, must reject the configuration
 /// `first`.
 ///
-/// The first configuration of an era is copied from a settled placement without a vote. If one of its members
-/// has served in a different placement before hearing of it, a majority has moved on by gossip in the
-/// meantime. The configuration is then out of date and must not be used.
+/// The first configuration of an era is created without a vote, by copying the placement (the nodes that hold
+/// the keys). A member may serve in a different placement before that configuration reaches it. A majority
+/// has then changed the membership through gossip, so the configuration is out of date and must not be used.
 fn declines(first: &Configuration, voter: Voter, served: &BTreeSet<NodeId>) -> bool {
     first.stamp.epoch == 0
         && first.seat(voter).is_some()
