@@ -1,4 +1,5 @@
-//! `Deduplicator`: decides whether a primary may execute a write, or whether an earlier attempt prevents that.
+//! `Deduplicator`: decides whether a primary may execute a write, or whether an earlier attempt prevents
+//! that.
 //!
 //! Once a primary has copied its keys, its own [`ResultCache`] has the results of their committed writes, and
 //! a local lookup is enough. The primary also asks all other members in these cases:
@@ -7,11 +8,12 @@
 //! - An earlier attempt went to another process, which may still be executing the write.
 //! - Another node has asked about the write, and that node may be executing it.
 //!
-//! The primary sends `recall_writes` to each member, and the member gives one of these replies for each write:
+//! The primary sends `recall_writes` to each member, and the member gives one of these replies for each
+//! write:
 //!
 //! | reply | meaning | what the primary does |
 //! |---|---|---|
-//! | `Unfinished` | The write is running or pending, or its result was evicted. | It tells the sender to retry. |
+//! | `Unfinished` | The write is running or pending, or its result was evicted. | It asks for a retry. |
 //! | `Refused` | The write was refused or rolled back. | It returns the refusal. |
 //! | `Done` with a result | The write is committed, or its condition was not met. | It returns the result. |
 //! | `Done` with the default result | The member does not know the write. | It executes the write. |
@@ -40,12 +42,12 @@ use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::writer_of;
 use crate::sys::{Instant, Mutex};
 
-/// The longest time that a call can have been in transit if its caller still waits for the reply, in
-/// milliseconds.
+/// The longest time that a call can take to reach this node, in milliseconds. After a longer delay, the
+/// caller would have stopped waiting for the reply.
 const MAX_TRANSIT_MS: u64 = 2_000;
 
-/// How long a node keeps asking coordinators about pending writes while a peer waits for its reply to
-/// `recall_writes`, in milliseconds.
+/// The time limit, in milliseconds, for asking coordinators whether pending writes have committed. It applies
+/// while this node answers a `recall_writes` call, because the calling peer is waiting.
 const COORDINATOR_BUDGET_MS: u64 = 100;
 
 /// The number of peers that are asked for results at the same time.
@@ -65,11 +67,11 @@ pub(crate) struct Deduplicator {
     /// The time, on the store's clock, at which the cluster was restored from disk, or -1 if it was not. The
     /// results of writes that started before that time may be lost.
     pub(super) restored_at: AtomicI64,
-    /// The time, on the store's clock, until which this node asks all members about every write. It is set
-    /// when the node copies keys from a peer whose release cannot transfer results, and is 0 otherwise.
+    /// The deadline, on the store's clock, before which this node asks all members about every write. It is
+    /// set when the node copies keys from a peer that is too old to send their results, and is 0 otherwise.
     pub(super) asks_all_until: AtomicU64,
-    /// The peers that run a release that does not forget [`skipped`](super::skipped) writes. The lock is held
-    /// only briefly.
+    /// The peers whose older release keeps the results of [`skipped`](super::skipped) writes, although those
+    /// writes had no effect. The lock is held only briefly.
     pub(super) older_peers: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -96,7 +98,8 @@ impl Deduplicator {
     /// Asks the other members about the writes whose results this node may lack, and returns their combined
     /// replies by write id. A write that no member knows is not in the map.
     ///
-    /// The caller holds the locks of the keys. If any write is in doubt, this blocks for one call to each peer.
+    /// The caller must hold the locks of the keys. If the members must be asked, this blocks for one call to
+    /// each.
     pub fn ask_peers<'a>(
         &self,
         writes: impl Iterator<Item = (Key<'a>, &'a WriteRequest)>,
@@ -107,8 +110,8 @@ impl Deduplicator {
                 continue;
             }
             let is_unknown = self.recent.ask_others(request.id, self.started_ms(request));
-            // A cached result normally makes the question unnecessary. The exception is a result that may be
-            // outdated, because only the peers can report that the write was rolled back.
+            // The peers are normally asked only if this node has no cached result. They are also asked if
+            // this node may have missed a rollback, because its cached result would then be outdated.
             if is_unknown || self.may_have_missed_rollback(key, request) {
                 asked.push(request);
             }
@@ -124,8 +127,9 @@ impl Deduplicator {
         request: &WriteRequest,
         peer_replies: &HashMap<WriteId, WriteReply>,
     ) -> Option<WriteReply> {
-        // An attempt can be delayed for longer than results are cached. After the deadline, a missing result
-        // therefore proves nothing, and an earlier attempt may have taken effect.
+        // An attempt can be delayed for longer than results are cached. After the deadline, an earlier
+        // attempt may therefore have taken effect even if no result is cached, so the write must not be
+        // executed.
         if Instant::now() >= request.deadline {
             return Some(WriteReply::Unfinished);
         }
@@ -139,7 +143,8 @@ impl Deduplicator {
             }
             WriteStatus::Known(outcome) => {
                 // A replica caches the result while the write is still pending. Until the write commits, it
-                // can be rolled back or get a larger version, so the result is looked up again after the wait.
+                // can be rolled back or get a larger version, so the result is looked up again after the
+                // wait.
                 let is_committed = self.lookup.wait_for_write(key, outcome.version);
                 if is_committed && self.look_up(request) == WriteStatus::Known(outcome) {
                     Some(reply_of(outcome))
@@ -147,7 +152,7 @@ impl Deduplicator {
                     Some(WriteReply::Unfinished)
                 }
             }
-            // Another attempt is running here, or may be running at the peer that has just asked.
+            // Another attempt is running here, or may be running at a peer that has asked about this write.
             WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Unfinished),
             // The result may have been evicted, so executing the write could apply it a second time.
             WriteStatus::Forgotten => Some(WriteReply::Unfinished),
@@ -163,8 +168,9 @@ impl Deduplicator {
         peer_reply: Option<&WriteReply>,
     ) -> Option<WriteReply> {
         match peer_reply {
-            // Every replica knows a committed write. This replica does not know the write, so the write never
-            // committed and may have been skipped. A peer of an older release would still report a success.
+            // A peer reports a success, but this replica would have the result too if the write had
+            // committed. The write may therefore have had no effect. Peers of an older release report a
+            // success even then, so the reply cannot be trusted and the sender must retry.
             Some(WriteReply::Done(outcome))
                 if !outcome.is_unmet && self.has_all_results(key) && self.has_older_peer() =>
             {
@@ -173,7 +179,7 @@ impl Deduplicator {
             Some(reply) => Some(reply.clone()),
             None => {
                 // No running node knows the write. If it started before the cluster was restored from disk,
-                // an earlier attempt may have taken effect, and every process that knew so has exited.
+                // an earlier attempt may have taken effect, and the restart may have lost its result.
                 let restored_at = self.restored_at.load(Relaxed);
                 let predates_restore = self.started_ms(request) as i64 <= restored_at;
                 if request.is_retry && predates_restore {
@@ -206,8 +212,9 @@ impl Deduplicator {
     /// Returns true if the cached result of a write may come from a replica that missed the write's rollback.
     fn may_have_missed_rollback(&self, key: Key<'_>, request: &WriteRequest) -> bool {
         let me = writer_of(self.view.routing().me().writer_id().into());
-        // A node cannot miss the rollback of a write that it coordinated itself. For any other write, the news
-        // of a rollback arrives at the latest with the results that are transferred with the key.
+        // A node cannot miss the rollback of a write that it coordinated itself. It can miss the rollback of
+        // any other write, but only until it has copied the key and the key's results from the other
+        // replicas.
         let is_own_write = match self.look_up(request) {
             WriteStatus::Known(outcome) => writer_of(outcome.version) == me,
             _ => false,
@@ -221,7 +228,8 @@ impl Deduplicator {
         self.view.routing().holds(key) && (until == 0 || self.view.clock_ms() >= until)
     }
 
-    /// Returns true if a peer that is not gone is known to keep the results of skipped writes.
+    /// Returns true if a live peer is known to run an older release, which may report a success for a write
+    /// that was skipped and had no effect.
     fn has_older_peer(&self) -> bool {
         let routing = self.view.routing();
         self.older_peers
@@ -278,8 +286,9 @@ impl Deduplicator {
         combined
     }
 
-    /// Answers a peer's `recall_writes` call with one reply for each id. The peer will execute the writes that
-    /// no member knows. If a write is pending on this node, the function first asks the write's coordinator.
+    /// Answers a peer's `recall_writes` call with one reply for each id. The peer will execute the writes
+    /// that no member knows. If a write is pending on this node, the function first asks the write's
+    /// coordinator.
     pub fn recall_writes(&self, ids: Vec<wire::WriteId>) -> Vec<WriteReply> {
         let now = self.view.clock_ms();
         let mut replies = Vec::with_capacity(ids.len());
@@ -291,8 +300,9 @@ impl Deduplicator {
 
     /// Returns the reply for one write of a `recall_writes` call that arrived at the time `now`.
     fn reply_to_peer(&self, id: wire::WriteId, now: u64) -> WriteReply {
-        // The start of the write must not be estimated too late, or an evicted result would count as unknown.
-        // The estimate therefore includes the transit time, and uses the maximum age if the peer sent no age.
+        // Estimate when the write started, and err on the early side: with too late an estimate, an evicted
+        // write would count as unknown and be executed again. The estimate therefore allows for the transit
+        // time, and assumes the maximum age if the peer sent no age.
         let age = id.age.and_then(|age| u64::try_from(age).ok());
         let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + MAX_TRANSIT_MS);
         let id = id.into();
@@ -315,8 +325,8 @@ impl Deduplicator {
         }
     }
 
-    /// Waits for the pending writes that have this version, and returns true if none is left pending. Gives up
-    /// instead of asking a coordinator once the store's clock has reached `deadline_ms`.
+    /// Waits for the pending writes that have this version, and returns true if they have all ended. Returns
+    /// false without asking any further coordinator once the store's clock has reached `deadline_ms`.
     fn wait_for_commit(&self, version: i64, deadline_ms: u64) -> bool {
         // The result cache does not store keys, so the pending write has to be found by its version.
         for key in self.storage.pending.keys_at(version) {

@@ -12,7 +12,7 @@
 //! | The primary has died. | Every replica cached the result when it stored the write. | [`result_cache`] |
 //! | The key has moved. | A new replica copies the results after it has copied the keys. | [`transfer`] |
 //! | The cluster has restarted. | The disk keeps the id of the last write of each key. | [`transfer`] |
-//! | The result may be elsewhere. | The primary asks all members before it executes the write. | `deduplicator` |
+//! | The result may be elsewhere. | It asks all members before it executes the write. | `deduplicator` |
 //!
 //! If a result may have been lost, the write is not executed again, and the client is told that the outcome
 //! is unknown. The opposite case exists too: a replica can have a cached result for a write that will never

@@ -11,8 +11,8 @@
 //!
 //! The cache also records that the condition of a write was not met. Otherwise a delayed attempt could find
 //! the condition met and succeed after the client was told that the write had failed. Normally only the
-//! primary caches such a result. If earlier attempts may have gone to other processes and the condition can
-//! still become true, all replicas cache the result before the client gets it.
+//! primary caches such a result. It also sends the result to all replicas, before it answers the client, if
+//! earlier attempts may have gone to other processes and the condition can still become true.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -54,7 +54,7 @@ pub enum WriteStatus {
     Known(WriteOutcome),
     /// This node is executing the write.
     Running,
-    /// This node has not taken part in the write within the time for which results are cached.
+    /// This node has no record of the write, so it has not seen the write in the last 30 seconds.
     Unknown,
     /// The cache has overflowed since the write started, so its result may have been evicted.
     Forgotten,
@@ -70,11 +70,11 @@ const MAX_IN_SHARD: usize = 65_536;
 /// The number of separately locked parts of the cache. Sharding keeps threads from waiting for each other.
 const SHARDS: usize = 16;
 
-/// The number of positions that are reserved for each shard. Each shard numbers its writes in the order of
-/// their arrival, and the position of a write is `shard * POSITIONS_PER_SHARD + number`.
+/// The size of each shard's range of positions. A position says where a page of results starts. Each shard
+/// numbers its writes as they arrive, and a write's position is `shard * POSITIONS_PER_SHARD + number`.
 const POSITIONS_PER_SHARD: u64 = 1 << 48;
 
-/// The first position after the last shard.
+/// The position that marks the end of the cache. Every cached write has a smaller position.
 pub const END: u64 = SHARDS as u64 * POSITIONS_PER_SHARD;
 
 /// The maximum number of writes that a scan examines each time it locks a shard.
@@ -95,12 +95,13 @@ pub struct ResultCache {
 #[derive(Debug, Default)]
 struct Shard {
     records: HashMap<WriteId, Record>,
-    /// The write ids in the order in which they were added, each with the time from which its age counts.
+    /// The write ids in the order in which they were added, each with the time when it was first cached.
     order: VecDeque<(u64, WriteId)>,
     /// How many ids have been removed from the front of `order`. This is also the number of the first id that
     /// is left, so the position of a write stays valid when older writes are evicted.
     evicted: u64,
-    /// The time of the newest write that was evicted early because the shard was full.
+    /// A full shard evicts writes before they expire. This is the time when the newest of those writes was
+    /// cached.
     evicted_early_until: Option<u64>,
 }
 
@@ -110,7 +111,8 @@ struct Record {
     status: WriteStatus,
     /// The point of the write's key on the ring. It is 0 while the status is `AskedFor`.
     point: u32,
-    /// Whether this result was also reported for a committed write, through `ResultCache::learn`.
+    /// True if `ResultCache::learn` has confirmed that the write committed with this result. `forget` never
+    /// removes a confirmed result.
     is_confirmed: bool,
 }
 
@@ -118,8 +120,10 @@ impl ResultCache {
     /// Marks a write as running on this node, and returns true if the node may execute it. `point` is the
     /// point of the write's key.
     ///
-    /// Returns false in three cases: this node is already executing the write, it has meanwhile learned the
-    /// result of an earlier attempt, or another node has asked about the write since this node asked the others.
+    /// Returns false in three cases:
+    /// - This node is already executing the write.
+    /// - This node has meanwhile learned the result of an earlier attempt.
+    /// - Another node may execute the write, because it asked about the write after this node last did.
     pub fn begin(&self, id: WriteId, point: u32, now_ms: u64) -> bool {
         let mut shard = self.shard(id);
         // An `AskedFor` record blocks the write too. Two nodes may have asked each other at the same time and
@@ -158,8 +162,8 @@ impl ResultCache {
             let learned = (WriteStatus::Known(write.outcome), write.point);
             shard.record(write.id, learned, at, now_ms);
         }
-        // The write is committed, so it was not skipped. The mark keeps `forget` from dropping the result if
-        // this node later suspects that the write was skipped.
+        // The write is committed, so it has taken effect. Marking the result as confirmed keeps `forget` from
+        // dropping it if this node later suspects that the write was skipped and had no effect.
         if let Some(record) = shard.records.get_mut(&write.id) {
             record.is_confirmed |= record.status == WriteStatus::Known(write.outcome);
         }
@@ -167,7 +171,8 @@ impl ResultCache {
 
     /// Returns one page of results, starting at the position `place`. The first page starts at 0.
     ///
-    /// The page includes only writes that may still be retried and whose key has a point that `wanted` accepts.
+    /// The page includes a write only if it may still be retried and `wanted` accepts its key's ring
+    /// position.
     pub fn page(&self, place: u64, now_ms: u64, wanted: impl Fn(u32) -> bool) -> ResultPage {
         let mut writes = Vec::new();
         let mut position = place;
@@ -224,8 +229,8 @@ impl ResultCache {
     /// the other nodes about the write before executing it.
     pub fn ask_others(&self, id: WriteId, started_ms: u64) -> bool {
         let mut shard = self.shard(id);
-        // The caller is about to ask every peer, including any peer that has asked about the write earlier.
-        // Only a peer that asks from now on is a reason for `begin` to refuse the write.
+        // Clear the mark that a peer's earlier question left, because the caller is about to ask that peer
+        // anyway. If a peer asks after this point, the mark is set again and `begin` refuses the write.
         shard.forget_if(id, WriteStatus::AskedFor);
         shard.look_up(id, started_ms) == WriteStatus::Unknown
     }
@@ -256,15 +261,16 @@ impl Shard {
         if let Some(record) = self.records.get(&id) {
             return record.status;
         }
-        // A write enters the cache only after it has started, so a write that started after the last early
-        // eviction is really unknown. Without this comparison, one overflow would block all new writes.
+        // If the write started after the newest evicted write was cached, it cannot have been evicted, so it
+        // is really unknown. Without this comparison, one overflow of the shard would block all new writes.
         match self.evicted_early_until {
             Some(last) if started_ms <= last => WriteStatus::Forgotten,
             _ => WriteStatus::Unknown,
         }
     }
 
-    /// Sets the status of a write. If the write has no record yet, its age counts from the time `at`.
+    /// Sets the status of a write. If this creates a new record, the record counts as cached at the time
+    /// `at`.
     fn record(&mut self, id: WriteId, (status, point): (WriteStatus, u32), at: u64, now_ms: u64) {
         self.evict(now_ms);
         let record = Record {
@@ -273,8 +279,8 @@ impl Shard {
             is_confirmed: false,
         };
         match self.records.entry(id) {
-            // A replica can receive the same write again, for example in a replay. Replacing the record
-            // would clear its confirmation, and the result could then be forgotten.
+            // A replica can receive the same write twice, for example after its primary has died. Replacing
+            // the record would reset `is_confirmed`, and `forget` could then drop a valid result.
             Entry::Occupied(existing) if existing.get().status == status => (),
             Entry::Occupied(mut existing) => {
                 existing.insert(record);
@@ -286,7 +292,7 @@ impl Shard {
         }
     }
 
-    /// Evicts writes from the front of `order` while they have expired or the shard has no room for another.
+    /// Evicts the oldest writes until the oldest remaining write is unexpired and there is room for one more.
     fn evict(&mut self, now_ms: u64) {
         while let Some((at, oldest)) = self.order.front().copied() {
             let has_expired = at + RETENTION_MS < now_ms;
@@ -314,8 +320,9 @@ impl Shard {
         }
     }
 
-    /// Examines up to `LOCKED_SCAN` writes, starting with the write that has the number `first`. Returns their
-    /// results and the number at which to continue. That number is None if there was no write left to examine.
+    /// Examines up to `LOCKED_SCAN` writes, starting with the write that has the number `first`. Returns
+    /// their results and the number at which to continue. That number is None if there was no write left to
+    /// examine.
     fn scan(&self, first: u64, now_ms: u64) -> (Vec<CachedResult>, Option<u64>) {
         // The write with that number may have been evicted since the previous scan.
         let first = first.max(self.evicted);
@@ -329,7 +336,7 @@ impl Shard {
                 continue;
             };
             let age_ms = now_ms.saturating_sub(*at);
-            // No attempt of a write starts after `ATTEMPT_LIFETIME_MS`, so nobody needs an older result.
+            // A write is retried for at most `ATTEMPT_LIFETIME_MS`, so older results are left out.
             if let WriteStatus::Known(outcome) = record.status
                 && age_ms < ATTEMPT_LIFETIME_MS
             {

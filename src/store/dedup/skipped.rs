@@ -1,8 +1,8 @@
 //! Skipped writes: writes that some replicas have stored but that can never take effect.
 //!
-//! Suppose that a primary dies after it has sent write W1 to some replicas, but not to the replica that becomes
-//! the next primary. The new primary then executes write W2 of the same key before a replay of W1 reaches it.
-//! Nobody will ever read W1, and yet some replicas have cached a successful result for it.
+//! Suppose that a primary dies after it has sent write W1 to some replicas, but not to the replica that
+//! becomes the next primary. The new primary then executes write W2 of the same key before a replay of W1
+//! reaches it. Nobody will ever read W1, and yet some replicas have cached a successful result for it.
 //!
 //! If W2 is a plain put, the cached result is still correct, because W1 can count as having taken effect just
 //! before W2. A conditional write, a deletion and a rollback are different, because each depends on the entry
@@ -22,7 +22,8 @@ use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::{undo_of, writer_of, written_at};
 
-/// A range of versions of one key that the key's primary did not know when it wrote a later version.
+/// A range of versions of one key whose writes never take effect, because the key's primary wrote a later
+/// version without knowing of them.
 pub(crate) struct Skipped {
     key: Vec<u8>,
     versions: Range<i64>,
@@ -31,12 +32,13 @@ pub(crate) struct Skipped {
 impl Skipped {
     /// Returns the versions that lie between `replaces` and `version`, the version of a new write.
     ///
-    /// `held` is the version that this node had before the new write. Returns None if `held` shows that no write
-    /// was skipped here, or if the new write does not name a version that it replaces.
+    /// `held` is the version that this node had before the new write. Returns None if `held` shows that this
+    /// node has no skipped write, or if `replaces` is None.
     fn between(key: Key<'_>, replaces: Option<i64>, held: i64, version: i64) -> Option<Skipped> {
         let versions = replaces?.saturating_add(1)..version;
-        // A rollback finds the write that it cancels in the table. That write was not skipped, but it may have
-        // overwritten a pending write of another primary, and the rollback skips that earlier write.
+        // When a rollback arrives, `held` is usually the write that it cancels. That write may have
+        // overwritten another primary's pending write, which the rollback skips, so the range is needed in
+        // this case too.
         let is_rollback_of_held = held < version && undo_of(held) == version;
         if !is_skipped(held, &versions) && !is_rollback_of_held {
             return None;
@@ -48,16 +50,20 @@ impl Skipped {
     }
 }
 
-/// Returns true if the write with `version` is skipped by the write whose version ends the range `between`.
+/// Returns true if the write with `version` was skipped, so that it never takes effect. `between` holds the
+/// versions between a later write, whose version is `between.end`, and the entry that the later write
+/// replaced.
 fn is_skipped(version: i64, between: &Range<i64>) -> bool {
-    // A primary never skips its own writes. They can still lie in the range, because all writes of a key in one
-    // batch name the same replaced version.
+    // A primary never skips its own writes, so they are excluded. They can lie in the range because all
+    // writes of a key in one batch name the entry from before the batch as the entry that they replace.
     between.contains(&version) && writer_of(version) != writer_of(between.end)
 }
 
 impl Deduplicator {
-    /// Returns the versions that a replicated write skips. The write has `version` and names the version that
-    /// it `replaces`, and `held` is the version that this node's table had when the write arrived.
+    /// Returns the versions that a replicated write skips, whose writes therefore never take effect.
+    ///
+    /// `version` is the version of the new write, and `replaces` is the version that its primary replaced.
+    /// `held` is the version that this node's table had when the write arrived.
     pub fn skipped(
         &self,
         key: Key<'_>,
@@ -67,9 +73,9 @@ impl Deduplicator {
     ) -> Option<Skipped> {
         let routing = self.view.routing();
         let started = || self.view.node.time() - self.view.clock_ms() as i64;
-        // If `held` was written after this store started but before its current generation began, the node has
-        // been declared down since then. Until it has copied the key again, it may lack a write that skipped
-        // `held`. As in `on_missed`, it must then treat every earlier pending write as possibly skipped.
+        // Detect whether this node was declared down and rejoined after `held` was written. If so, it may
+        // have missed a write that skipped `held` (left it without effect). Until it has copied the key
+        // again, it must treat every earlier pending write as possibly skipped, as `on_missed` does.
         let has_gap = !routing.is_settled()
             && (started()..routing.me().generation).contains(&written_at(held))
             && !routing.holds(key);
@@ -77,10 +83,11 @@ impl Deduplicator {
         Skipped::between(key, replaces, held, version)
     }
 
-    /// Forgets the results of the pending writes that have these skipped versions.
+    /// Forgets the cached results of the pending writes in these ranges. Those writes never take effect, so
+    /// their retries must be executed.
     ///
-    /// The caller must not hold the lock on the pending writes of any coordinator, because this function takes
-    /// each of those locks in turn.
+    /// The caller must not hold the lock on the pending writes of any coordinator, because this function
+    /// takes each of those locks in turn.
     pub fn forget(&self, skipped: &[Skipped]) {
         if !skipped.is_empty() {
             self.forget_pending(|write| {
@@ -91,12 +98,12 @@ impl Deduplicator {
         }
     }
 
-    /// Forgets the results that may have been skipped by a committed `version` of `key` that was not replicated
-    /// to this node. Such a version arrives in a rebalance, or in another replica's reply.
+    /// Handles a committed `version` of `key` that this node missed and has now received in a rebalance or in
+    /// a replica's reply. Forgets the results of older pending writes, which may never have taken effect.
     pub fn on_missed(&self, key: Key<'_>, version: i64) {
-        // A committed entry does not say which version it replaced, so any earlier pending write may have been
-        // skipped. Forgetting too much is safe here: the replicas that did receive the write know which results
-        // are valid, and those results are transferred with the key.
+        // A committed entry does not say which version it replaced, so any earlier pending write may have
+        // been skipped. Forgetting too much is safe here: the replicas that did receive the write know which
+        // results are valid, and those results are transferred with the key.
         if let Some(held) = self.storage.table.look_up(key)
             && !held.is_finished
         {
@@ -104,8 +111,9 @@ impl Deduplicator {
         }
     }
 
-    /// Forgets the results of all pending writes of a key for which this node is not a replica. The node
-    /// receives no further writes of that key, so it would never learn which pending writes were skipped.
+    /// Forgets the results of all pending writes of `key`. Call this if this node is not a replica of the
+    /// key. It then receives no further writes of the key, so it would never learn which results are still
+    /// valid.
     pub fn leave_to_replicas(&self, key: Key<'_>) {
         self.forget_pending(|write| write.key == key.bytes);
     }
@@ -113,8 +121,9 @@ impl Deduplicator {
     /// Forgets the successful results of the pending writes that `is_selected` accepts.
     fn forget_pending(&self, is_selected: impl Fn(&PendingEntry) -> bool) {
         for write in self.storage.pending.all().filter(is_selected) {
-            // The result of a rollback or of an unmet condition says that the write had no effect. That stays
-            // true if the write is skipped, and it must keep a delayed attempt from being executed.
+            // Only successes are forgotten. The result of a rollback or an unmet condition says that the
+            // write had no effect, which is still true. It stays cached so that a delayed attempt is not
+            // executed.
             if let Some(id) = write.id
                 && is_success(write.outcome)
             {
@@ -123,11 +132,12 @@ impl Deduplicator {
         }
     }
 
-    /// Returns true if this node has dropped the successful result that arrived with a pending write. A replay
-    /// of that write must then omit the write's id, or it would spread the invalid result to other replicas.
+    /// Returns true if this node has dropped a pending write's successful result, because the write may have
+    /// had no effect. When this node resends (replays) such a write, it must omit the write's id, or the
+    /// other replicas would cache the invalid result.
     pub fn was_skipped(&self, id: WriteId, outcome: WriteOutcome) -> bool {
         let started = self.view.clock_ms().saturating_sub(ATTEMPT_LIFETIME_MS);
-        // `Forgotten` means that the cache has overflowed, which is no evidence that the write was skipped.
+        // `Forgotten` only means that the cache has overflowed. The write may still have taken effect.
         let not_skipped = [WriteStatus::Known(outcome), WriteStatus::Forgotten];
         is_success(outcome) && !not_skipped.contains(&self.recent.recall(id, started))
     }

@@ -1,16 +1,17 @@
-//! Transfers cached results to new replicas, so that a delayed retry finds its result at the key's next primary.
+//! Transfers cached results to new replicas, so that a delayed retry finds its result at the key's next
+//! primary.
 //!
-//! A replica normally receives the result of a write together with the write. A node that becomes a replica in
-//! a rebalance has missed the earlier writes, so it pulls their results from the *sources*, the nodes from which
-//! it copies its keys. It pulls the results after the keys. By then every new write of those keys is also
-//! replicated to the new replica, so no result can be missed.
+//! A replica normally receives the result of a write together with the write. A node that becomes a replica
+//! in a rebalance has missed the earlier writes, so it pulls their results from the *sources*, the nodes from
+//! which it copies its keys. It pulls the results after the keys. By then every new write of those keys is
+//! also replicated to the new replica, so no result can be missed.
 //!
 //! A restart of the whole cluster needs more care, because a disk keeps only the last write of each key. The
 //! write on one disk may never have been acknowledged, and another disk may have a write that replaced it.
 //! Results that come from a disk therefore wait in a separate cache, `recovered_writes`, until the node has
-//! copied all its keys. The node then accepts such a result only if the key still has the version of that write.
-//! The results of all other writes from before the restart are lost. Retries of those writes are not executed,
-//! and their clients are told that the outcome is unknown.
+//! copied all its keys. The node then accepts such a result only if the key still has the version of that
+//! write. The results of all other writes from before the restart are lost. Retries of those writes are not
+//! executed, and their clients are told that the outcome is unknown.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -53,8 +54,8 @@ impl Deduplicator {
                          ask all members for them",
                         source.location
                     );
-                    // This node lacks the source's results. It has to ask the other members about every write
-                    // until the writes that those results belong to cannot be retried any more.
+                    // This node lacks the source's results. It must therefore ask the other members about
+                    // every write, until the source's writes are too old to be retried.
                     self.asks_all_until
                         .fetch_max(now + ATTEMPT_LIFETIME_MS, Relaxed);
                     return true;
@@ -74,12 +75,12 @@ impl Deduplicator {
 
     /// Caches the results on one page from `source`, and records what the page says about the source itself.
     fn learn_page(&self, source: &NodeId, page: wire::RecentWrites, now: u64) {
-        // Every release that forgets skipped writes sets this field.
+        // Only older releases omit this field. They keep the results of skipped writes, which had no effect.
         if page.forgets_skipped.is_none() {
             self.add_older_peer(source);
         }
-        // A node that joins just after a restore must also know that earlier results may be lost. If this node
-        // already has a time for the restore, it keeps that time, which is more accurate.
+        // A node that joins just after a restore must also know that earlier results may be lost. If this
+        // node already has a time for the restore, it keeps that time, which is more accurate.
         if let Some(ago) = page.restored_for
             && ago >= 0
         {
@@ -98,7 +99,8 @@ impl Deduplicator {
         }
     }
 
-    /// Records that `peer` runs a release that keeps the results of skipped writes.
+    /// Records that `peer` runs an older release, which may report a success for a write that was skipped and
+    /// had no effect.
     fn add_older_peer(&self, peer: &NodeId) {
         let routing = self.view.routing();
         let mut older_peers = self.older_peers.lock();
@@ -106,16 +108,17 @@ impl Deduplicator {
         older_peers.insert(peer.clone());
     }
 
-    /// Returns one page of results for a new replica, or None if this node is not ready to send them. The page
-    /// starts at `position`, and covers the keys that `pull` asks this node to transfer.
+    /// Returns one page of results for a new replica, or None if this node is not ready to send them. The
+    /// page starts at `position`, and covers the keys that `pull` asks this node to transfer.
     ///
     /// Positions below [`END`] refer to `recovered_writes`. Positions from `END` on refer to `recent`.
     pub fn writes_for(&self, pull: &Pull, position: u64) -> Option<wire::RecentWrites> {
         let routing = self.view.routing().clone();
         let filter = self.view.rebalance().transfer_filter(pull)?;
         let wanted = |point| filter.includes(Key { bytes: b"", point });
-        // A write that started before the puller became a replica is not replicated to the puller, so its
-        // result must be final before the first page is sent. Later writes reach the puller directly.
+        // Before sending the first page, wait for the pending writes to end. They may have started before the
+        // caller became a replica, so these pages may be its only way to get their final results. Later
+        // writes are replicated to the caller directly.
         if position == 0 && !self.lookup.are_committed(&self.pending_writes_at(wanted)) {
             return None;
         }
@@ -133,8 +136,9 @@ impl Deduplicator {
             && start >= END
         {
             let page = self.recent.page(start - END, now, wanted);
-            // The puller treats every transferred result as final, but the result of a pending write can still
-            // change. The pending writes are listed after the page is read, so that new writes are left out too.
+            // Leave out pending writes, because their results can still change and the new replica treats
+            // every result as final. They are listed after the page is read, so the list includes any that
+            // just began.
             let pending_writes = self.storage.pending.all();
             let pending_versions: HashSet<i64> =
                 pending_writes.map(|write| write.version).collect();
@@ -149,8 +153,8 @@ impl Deduplicator {
         let restored_ago = self
             .ms_since_restore()
             .filter(|ago| *ago < ATTEMPT_LIFETIME_MS);
-        // If this node has been isolated, the other members may have committed writes without it. The page
-        // would then lack results that the puller relies on.
+        // If this node has been cut off from the cluster, the other members may have committed writes without
+        // it. The page would then lack results that the new replica needs.
         if !self.view.is_current(&routing) {
             return None;
         }
@@ -162,8 +166,8 @@ impl Deduplicator {
         })
     }
 
-    /// Returns the key and version of each pending write whose key has a point that `wanted` accepts, except
-    /// for the writes that this node replays.
+    /// Returns the key and version of each pending write for which `wanted` accepts the key's ring position.
+    /// Omits the writes that this node replays, which means resends on behalf of a dead coordinator.
     fn pending_writes_at(&self, wanted: impl Fn(u32) -> bool) -> Vec<(Vec<u8>, i64)> {
         let routing = self.view.routing();
         let mut found = Vec::new();
@@ -171,7 +175,8 @@ impl Deduplicator {
             let writes = self.storage.pending.of(&coordinator).all();
             for (_, write) in writes {
                 let key = write.key();
-                // A replay goes to all replicas, including the puller, so the transfer need not wait for it.
+                // This node resends (replays) a dead coordinator's write to all replicas, including the new
+                // replica, so the transfer need not wait for that write.
                 let is_replayed = routing.is_gone(&coordinator)
                     && self.storage.table.version(key) == Some(write.version);
                 if wanted(key.point) && !is_replayed {
@@ -184,8 +189,8 @@ impl Deduplicator {
 
     /// Records that the cluster is being restored from disk, so the results of earlier writes may be lost.
     pub fn on_restore(&self) {
-        // The processes that wrote the data exited before the processes that read it started. The start of
-        // this store, which is time 0 on its clock, therefore serves as the time of the restore.
+        // Time 0 on the store's clock is the start of this store. It can serve as the time of the restore,
+        // because the old processes, which wrote the data, exited before the new processes started.
         self.restored_at.fetch_max(0, Relaxed);
     }
 
@@ -195,8 +200,8 @@ impl Deduplicator {
         Some(self.view.clock_ms().saturating_sub(at))
     }
 
-    /// Moves the recovered results whose writes took effect into the result cache, and discards the remaining
-    /// recovered results. It must be called only after this node has copied all its keys.
+    /// Checks the results that were recovered from disk. Moves a result into the result cache if its write
+    /// took effect, and discards it otherwise. Call this only after this node has copied all its keys.
     pub fn confirm_recovered_writes(&self) {
         if self.recovered_writes.is_empty() {
             return;
@@ -206,8 +211,8 @@ impl Deduplicator {
         while let Some(start) = position {
             let ResultPage { writes, next } = self.recovered_writes.page(start, now, |_| true);
             for write in &writes {
-                // If the key has another version, the write may have been skipped or rolled back. Its result
-                // could then acknowledge a retry although the write never took effect.
+                // Accept the result only if the key still has the write's version. Otherwise the write may
+                // never have taken effect, and its result would wrongly tell a retry that it had succeeded.
                 if self
                     .storage
                     .table
@@ -237,8 +242,8 @@ fn to_recent_write(write: &CachedResult, is_from_disk: bool) -> wire::RecentWrit
     }
 }
 
-/// Converts a result from its Thrift form. The second value is true if the result was recovered from a disk and
-/// is not confirmed yet.
+/// Converts a result from its Thrift form. The second value is true if the result was recovered from a disk
+/// and is not confirmed yet.
 pub fn from_recent_write(write: wire::RecentWrite) -> (CachedResult, bool) {
     let id = write.id.unwrap_or_default();
     let age = id.age.and_then(|age| u64::try_from(age).ok());

@@ -20,8 +20,9 @@ use crate::store::wire::from_read_result;
 /// The maximum size of the keys in one call, in bytes, including [`OVERHEAD`] for each key.
 const MAX_BATCH: usize = 64 * 1024;
 
-/// The number of bytes that a key takes in a message in addition to its length. Counting them also keeps the
-/// number of keys in a call far below the longest list that a node accepts.
+/// The number of bytes that a message needs for each key, on top of the key itself. Counting these bytes also
+/// limits how many short keys fit in one call, so that a call never exceeds the list length that nodes
+/// accept.
 const OVERHEAD: usize = 4;
 
 /// Reads keys from replicas on other nodes. Shared between threads.
@@ -78,8 +79,8 @@ impl ReadForwarder {
         }
     }
 
-    /// Sends each request to its replica, batched with the requests of other threads, and returns the replies in
-    /// the same order. Blocks like [`Batcher::call`].
+    /// Sends each request to its replica, batched with the requests of other threads, and returns the replies
+    /// in the same order. Blocks like [`Batcher::call`].
     ///
     /// If a replica cannot be reached, its replies are `ReadReply::Unreachable`. If it refuses a read, or the
     /// call fails in any other way, the reply is None.
@@ -116,12 +117,14 @@ fn fetch_batch(
     let placement_id = requests[0].placement_id as i64;
     client.send(|sender| sender.fetch_as_owner(keys, placement_id))?;
     on_sent();
-    // The receiving half only reads the reply. It discards its arguments instead of sending them.
+    // `receive` reads the reply without sending anything, so the arguments of `fetch_as_owner` are
+    // placeholders.
     let results = client.receive(|receiver| receiver.fetch_as_owner(Vec::new(), 0))?;
     let entries = results.into_iter().map(from_read_result);
     let mut replies: Vec<ReadReply> = entries.map(ReadReply::Held).collect();
-    // A replica answers at least the first key unless it refuses the call. An empty reply must not be padded
-    // with `NoRoom`, because the same request would then be repeated without making progress.
+    // Mark the keys that the reply left out as `NoRoom`, so that they are requested again. An empty reply
+    // means that the replica refused the call. It is not padded, because repeating the call would make no
+    // progress.
     if !replies.is_empty() {
         replies.resize_with(requests.len(), || ReadReply::NoRoom);
     }

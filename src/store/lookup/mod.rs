@@ -1,13 +1,13 @@
 //! `Lookup`: finds the latest committed entry of a key, in this node's table or at another replica.
 //!
-//! Reads and writes both start with a lookup. It returns the newest acknowledged entry of the key or a newer
-//! committed entry, and never a pending write. A lookup has these steps:
+//! Reads and writes both start with a lookup. It returns a committed entry that is at least as new as the
+//! key's last acknowledged write. It never returns a pending write. A lookup has these steps:
 //!
 //! 1. The routing snapshot names the first live replica of the key. If that replica is another node, the read
 //!    is forwarded there (`forwarder`), and that node takes the remaining steps.
 //! 2. The replica reads its table.
-//! 3. If the entry is pending, the replica waits for the write to commit and reads the table again. It must not
-//!    return the pending entry, which may still be rolled back. It must not return an older entry either,
+//! 3. If the entry is pending, the replica waits for the write to commit and reads the table again. It must
+//!    not return the pending entry, which may still be rolled back. It must not return an older entry either,
 //!    because the coordinator may already have acknowledged the write.
 //! 4. The replica checks again that it may answer for the key. It may have been paused or replaced while it
 //!    was reading, and its entry could then be stale.
@@ -41,7 +41,8 @@ use crate::sys::Instant;
 /// The first value is always included, however large it is.
 const MAX_REPLY: usize = 1024 * 1024;
 
-/// How long a read pauses for the replay of a pending write whose coordinator is gone.
+/// How long a read pauses when it finds a pending write whose coordinator is gone. The pause gives the
+/// replicas time to complete (replay) the write.
 const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of trying to read one key. The outer None means that no replica has answered. The inner None
@@ -91,8 +92,9 @@ impl Lookup {
 
     /// Returns the latest committed entry of each key, read from the key's first live replica.
     ///
-    /// If `asks_legacy` is true, the keys that this node reads itself are also looked up on the legacy nodes
-    /// that own them. A replica that answers a forwarded read always does that.
+    /// If `asks_legacy` is true, each key that this node reads locally is also looked up on the legacy node
+    /// that owns it. For a forwarded read, the replica always asks the legacy node, whatever `asks_legacy`
+    /// says.
     ///
     /// # Errors
     /// Fails if there is a key for which no replica answered before the deadline.
@@ -127,8 +129,8 @@ impl Lookup {
         results
     }
 
-    /// Forwards one read to `replica`, which answers as a replica in the given placement. A failed read is not
-    /// retried. `on_answer` may be called on any thread. Blocks for at most one call.
+    /// Forwards one read to `replica`, which answers as a replica in the given placement. A failed read is
+    /// not retried. `on_answer` may be called on any thread. Blocks for at most one call.
     pub fn start_read(
         &self,
         key: &[u8],
@@ -152,8 +154,8 @@ impl Lookup {
         self.forwarder.start(target, request, Box::new(on_reply));
     }
 
-    /// Routes each key that has no answer in `results` yet. Reads the keys that this node answers for, and
-    /// returns the keys that must be read from other nodes.
+    /// Finds the replica to read from for each key that has no answer in `results` yet. Reads the key at once
+    /// if that replica is this node. Returns the keys that must be read from other nodes.
     fn read_local_keys<'a>(
         &self,
         keys: &[Key<'a>],
@@ -240,10 +242,11 @@ impl Lookup {
         }
     }
 
-    /// Answers a read that a peer has routed by the given placement. Returns the entries of as many keys as fit
-    /// in one reply, starting with the first key.
+    /// Answers a read that a peer has forwarded because this node is a replica in the given placement.
+    /// Returns the entries of as many keys as fit in one reply, starting with the first key.
     ///
-    /// Returns None if this node may not answer for one of the keys, or if a write of one of them stays pending.
+    /// Returns None if this node may not answer for one of the keys, or if a write of one of them stays
+    /// pending.
     pub fn read_as_replica(
         &self,
         placement_id: u64,
@@ -252,8 +255,8 @@ impl Lookup {
         self.throttle.record_call();
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
-            // The peer's routing is not enough. If this node has lost its lease or its contact with the
-            // cluster, the other members may have committed writes without it.
+            // This node must check for itself that it may answer. If it has lost its lease or its contact
+            // with the cluster, the other members may have committed writes without it.
             let may_answer = || {
                 let routing = self.view.routing();
                 self.view.is_current(&routing) && routing.may_answer(placement_id, *key)
@@ -275,15 +278,17 @@ impl Lookup {
         loop {
             match self.storage.table.look_up(key) {
                 // A pending write may still be rolled back or lost, and a value that was read must not
-                // disappear. The table is read again after the wait, because the entry may have been replaced.
+                // disappear. The table is read again after the wait, because the entry may have been
+                // replaced.
                 Some(held) if !held.is_finished => {
                     if !self.wait_for_write(key, held.entry.version) {
                         return None;
                     }
                 }
                 held => {
-                    // This check must come after the read. Since the read was routed, this node may have dropped
-                    // the key in a rebalance, or it may have been declared down and have missed a rollback.
+                    // Check after the read, because the entry may have become stale since the read was
+                    // routed. This node may have dropped the key in a rebalance, or missed a rollback while
+                    // it was down.
                     if !may_answer() {
                         return None;
                     }
@@ -293,25 +298,27 @@ impl Lookup {
         }
     }
 
-    /// Waits for each of these pending writes, given as a key and a version, and returns true if none is left
-    /// pending. Stops at the first write that stays pending.
+    /// Waits for each of these pending writes, given as a key and a version, and returns true if they have
+    /// all ended. Returns false at the first write that stays pending.
     pub fn are_committed(&self, writes: &[(Vec<u8>, i64)]) -> bool {
         writes
             .iter()
             .all(|(key, version)| self.wait_for_write(Key::new(key), *version))
     }
 
-    /// Waits for the pending write of `key` that has this version. Returns true if the write is not pending any
-    /// more, because it was committed, rolled back or replaced. The caller must then read the key again.
+    /// Waits for the pending write of `key` that has this version. Returns true if the write is not pending
+    /// any more, because it was committed, rolled back or replaced. The caller must then read the key again.
     ///
-    /// This node asks the write's coordinator, which waits up to 500 ms for the commit before it replies. Returns
-    /// false if the write is still pending then, if the call fails, or if the write is waiting for a replay.
+    /// This node asks the write's coordinator, which waits up to 500 ms for the commit before it replies.
+    /// Returns false if the write is still pending then or the call fails. Also returns false if the
+    /// coordinator is gone and the replicas have yet to complete (replay) the write.
     pub fn wait_for_write(&self, key: Key<'_>, version: i64) -> bool {
         let is_gone = |node: &NodeId| self.view.routing().is_gone(node);
         let pending = &self.storage.pending;
         let Some((coordinator, sequence)) = pending.coordinator(key.bytes, version, is_gone) else {
-            // Either the write is committed, or it has only just arrived and is in the table but not yet among
-            // the pending writes. In the second case, the caller's next read finds it pending and waits again.
+            // Either the write is committed, or it has only just arrived and is in the table but not yet
+            // among the pending writes. In the second case, the caller's next read finds it pending and waits
+            // again.
             return true;
         };
         if is_gone(&coordinator) {
@@ -323,8 +330,9 @@ impl Lookup {
         });
         match reply {
             Ok(true) => {
-                // A replica otherwise learns of a commit only from the coordinator's next batch, which may never
-                // come. Both calls name the version, so a newer write that has arrived since stays pending.
+                // Mark the write as committed now, because the coordinator's next batch, which would report
+                // the commit, may never come. Both calls name the version, so that a newer write stays
+                // pending.
                 pending.of(&coordinator).remove(sequence, version);
                 self.storage.table.finish(key, version);
                 true
@@ -351,8 +359,9 @@ impl Lookup {
         coordinator: &NodeId,
         sequence: i64,
     ) -> bool {
-        // A write that a later write has replaced in the table is never replayed. Its result is final only when
-        // the later write has ended, because a rollback of the later write would skip this write.
+        // If a later write has replaced this write in the table, wait for the later write instead. This
+        // write's result is not final until then, because a rollback of the later write would cancel this
+        // write too.
         if let Some(later) = self.storage.table.look_up(key)
             && later.entry.version > version
         {

@@ -28,11 +28,11 @@ use crate::store::request::WriteReply;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
-/// How long a batch keeps starting new rounds while its replicas reply but do not acknowledge, for example
-/// because they have not yet learned of a membership change.
+/// How long the coordinator keeps resending a batch before it hands the remaining writes to a background
+/// thread. It resends when replicas reply without acknowledging, for example during a membership change.
 const ROUNDS_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long a write waits for this node's routing snapshot to reflect a membership change.
+/// How long a write waits for this node to update its routing after the members have changed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A replica to which the writes of one key are sent in the current round.
@@ -81,8 +81,8 @@ impl Coordinator {
 
     /// Replicates and commits a primary's batch of writes, and stores their results in `replies`.
     ///
-    /// Writes that do not reach all replicas quickly continue in the background. Their replies are left
-    /// unchanged, so their callers retry with the same write ids.
+    /// Writes that do not reach all replicas quickly continue in the background. Their elements of `replies`
+    /// are left unchanged, which tells their callers to retry with the same write ids.
     pub fn replicate(&self, mut executions: Vec<Execution>, replies: &mut [WriteReply]) {
         let until = Instant::now() + ROUNDS_TIMEOUT;
         loop {
@@ -109,13 +109,14 @@ impl Coordinator {
         std::mem::take(&mut self.stalled.lock())
     }
 
-    /// Sends each write to the replicas that have not acknowledged it, all in parallel, and handles the replies.
+    /// Sends each write to the replicas that have not acknowledged it, all in parallel, and handles the
+    /// replies.
     ///
     /// Returns false if another round is unlikely to succeed soon. That is the case if a replica did not
     /// reply, if a replica rejected a write that cannot be rolled back, or if this node's disk has failed.
     pub(super) fn replicate_round(&self, executions: &mut [Execution]) -> bool {
         // Both steps are repeated in every round. The previous round may have changed a write's version,
-        // and a replayed write may have been skipped since then.
+        // and a newer primary may have skipped a replayed write since then, which invalidates its result.
         for execution in executions.iter_mut() {
             execution.publish_version();
             execution.drop_id_if_skipped(&self.dedup);
@@ -151,8 +152,8 @@ impl Coordinator {
                 None => writes.add_ack(replica, version),
                 Some(ReplicaResult::Unknown) => may_retry_soon = false,
                 Some(ReplicaResult::Newer(newer, committed)) => {
-                    // This node has missed a committed entry. It stores the entry, so that the entry
-                    // replaces the superseded write here and can be passed on to the other replicas.
+                    // The replica has sent a committed entry that this node missed. Storing it replaces the
+                    // outdated write here, and lets this node pass the entry on to the other replicas.
                     if let Some(entry) = committed {
                         self.losses
                             .compare(&self.storage.table, writes.key(), &entry);
@@ -211,7 +212,8 @@ impl Coordinator {
     }
 
     /// Commits the writes that all other replicas have acknowledged, and stores their results in `replies`.
-    /// Also drops the writes that this process has stopped coordinating. All other writes stay in `executions`.
+    /// Also drops the writes that this process has stopped coordinating. All other writes stay in
+    /// `executions`.
     pub(super) fn commit_replicated(
         &self,
         executions: &mut Vec<Execution>,
@@ -227,7 +229,7 @@ impl Coordinator {
                 continue;
             }
             // The coordinator does not send writes to itself, so it must check its own table for a newer
-            // version. Otherwise it could commit a replay although it has the rollback of that write.
+            // version. Otherwise it could commit a dead primary's write whose rollback is in that table.
             let own_version = self.storage.table.version(execution.writes.key());
             let own_version = own_version.unwrap_or_default();
             execution.writes.on_own(own_version);
@@ -235,8 +237,8 @@ impl Coordinator {
 
             // This check uses the latest snapshot, so that it includes replicas added during the round.
             let is_replicated = execution.writes.targets(&routing).is_empty();
-            // A node that has lost contact or its lease may already have been replaced. If it is the key's
-            // only replica, there is no other node whose rejection would stop it from committing.
+            // A node that has lost its lease or its contact with the cluster may already have been replaced.
+            // It must check that itself, because the key may have no other replica to reject the write.
             let may_commit = routing.may_finish(execution.writes.ticket());
             if is_replicated && execution.writes.is_superseded() {
                 self.abandon(&execution.writes);
@@ -264,17 +266,17 @@ impl Coordinator {
     fn commit(&self, execution: Execution, own_version: i64, replies: &mut [WriteReply]) {
         let writes = &execution.writes;
         let key = writes.key();
-        // A legacy node gets a write before it is replicated, so after a rollback it still has the cancelled
-        // value and must be updated. The exception is a conditional write, which copies a value from the
-        // legacy node. That value belongs to the legacy node's own client and must stay there.
+        // Writes go to legacy nodes before they are replicated, so a rollback must also undo the write
+        // there. A conditional write is the exception, because its value was copied from the legacy node. A
+        // client of the legacy node wrote that value, so it must stay there.
         if writes.refusal().is_some() && !writes.is_conditional() {
             self.legacy.on_undone(key, writes.version());
         }
         if execution.replay_of.is_some() {
             end_replay(&self.storage, &execution);
         } else if let Some(last) = writes.last() {
-            // This node may hold a dead primary's pending write that the new entry skips. The result of the
-            // skipped write must be forgotten, or its retry would be acknowledged without taking effect.
+            // This node may hold a dead primary's pending write that the new entry skips, so that it never
+            // takes effect. Its cached result must be forgotten, or a retry would be told that it succeeded.
             let replaces = writes.writes()[0].replaces;
             let skipped = self.dedup.skipped(key, replaces, own_version, last.version);
             self.dedup.forget(skipped.as_slice());
@@ -284,7 +286,7 @@ impl Coordinator {
         // its result and is not executed again.
         let now = self.view.clock_ms();
         for (nth, write) in writes.writes().iter().enumerate() {
-            // A write without an id is a replay that no caller is waiting for.
+            // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
             let Some(id) = write.id else { continue };
             self.dedup.recent.record(id, key.point, write.outcome, now);
             if let Some(&index) = execution.indexes.get(nth)
@@ -296,16 +298,16 @@ impl Coordinator {
                 };
             }
         }
-        // The ticket is released last. A rebalance that waits for it then finds both the entry and the
-        // results when it copies the key.
+        // The ticket holds up rebalances, so it is released last. A rebalance that copies the key afterwards
+        // is then sure to find both the new entry and the cached results.
         self.view.return_ticket(execution.writes.finish());
     }
 
     /// Exchanges membership records with a replica that disagrees about the members, and waits until this
     /// node's routing snapshot reflects the records.
     ///
-    /// Both directions matter. This node must learn of the key's replicas in the other node's placement, and
-    /// the other node must learn which processes are gone.
+    /// The records must travel both ways. This node must learn which replicas the key has in the other node's
+    /// placement, and the other node must learn which processes are gone.
     fn catch_up_with(&self, replica: &NodeId) {
         match self.view.node.push_pull(&replica.location) {
             Ok(_) => drop(self.view.wait_for_members(CATCH_UP_TIMEOUT)),
@@ -316,7 +318,8 @@ impl Coordinator {
     }
 }
 
-/// Returns one target for each key and each replica that has not acknowledged the writes of that key.
+/// Returns what must be sent in this round: a target for each pair of a key and a replica that has not yet
+/// acknowledged the key's writes.
 fn targets_of(executions: &[Execution], routing: &Routing) -> Vec<Target> {
     let mut targets = Vec::new();
     for (index, Execution { writes, .. }) in executions.iter().enumerate() {
@@ -338,7 +341,8 @@ fn first_failure(
     routing: &Routing,
 ) -> Option<ReplicaResult> {
     let mut failure = None;
-    // The loop must not stop early, because the caller reads the next target's results from the same iterator.
+    // The loop must not stop early, because the caller reads the next target's results from the same
+    // iterator.
     for result in results {
         let is_ack = match result {
             ReplicaResult::Stored(placement_id) => routing.counts_copy_at(placement_id),

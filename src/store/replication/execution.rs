@@ -1,5 +1,5 @@
-//! `Execution`: the writes of one key that this node is coordinating, together with their lock, their deadline
-//! and the requests that wait for them.
+//! `Execution`: the writes of one key that this node is coordinating, together with their lock, their
+//! deadline and the requests that wait for them.
 
 use super::key_writes::KeyWrites;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -12,17 +12,17 @@ use crate::sys::Instant;
 /// The writes of one key that this node is coordinating. Dropping an execution unlocks the key.
 pub(crate) struct Execution {
     pub writes: KeyWrites,
-    /// The time at which the coordinator tries to roll the writes back. None for a replay and for the
-    /// result of an unmet condition, because neither can be rolled back.
+    /// The deadline after which the coordinator tries to roll the writes back. It is None if there is nothing
+    /// to roll back, because the execution only resends an entry (a replay) or reports an unmet condition.
     pub deadline: Option<Instant>,
     /// For each write, the index of its request in the primary's batch. Empty if no caller is waiting.
     pub indexes: Vec<usize>,
-    /// The lock on the key. None for the replay of another coordinator's write.
+    /// The lock on the key. It is None if this node is completing (replaying) a dead coordinator's write.
     pub lock: Option<KeyGuard>,
     /// The entry that was last queued for this node's disk.
     pub appended: Appended,
-    /// For the replay of another coordinator's write, that coordinator and the sequence number that it gave
-    /// the write.
+    /// Set if this node is completing (replaying) a dead coordinator's write. It holds that coordinator and
+    /// the sequence number that the coordinator gave the write.
     pub replay_of: Option<(NodeId, i64)>,
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct Appended {
 }
 
 impl Execution {
-    /// Creates the execution that replays the pending write number `sequence` of a `coordinator` that is gone.
+    /// Creates an execution that completes (replays) a pending write of `coordinator`, which is gone.
+    /// `sequence` is the number that the coordinator gave the write.
     pub fn replay(writes: KeyWrites, coordinator: NodeId, sequence: i64) -> Execution {
         Execution {
             // This node queued the entry for its disk when it received the write as a replica.
@@ -65,7 +66,7 @@ impl Execution {
         }
     }
 
-    /// Records the version that is being written in the key's lock, where this node's receiver can see it.
+    /// Stores the version that is being written in the key's lock, where `ReplicaReceiver` can see it.
     ///
     /// The receiver then rejects older writes from other coordinators. If it accepted such a write, a
     /// rollback of this execution could overwrite that write with the previous value.
@@ -78,7 +79,8 @@ impl Execution {
         }
     }
 
-    /// Removes the id from a replayed write if a newer primary has skipped that write.
+    /// Removes the write id from a replay (the resending of a dead primary's write) if a newer primary has
+    /// skipped the write, which means that it replaced the previous entry without knowing of the write.
     ///
     /// A skipped write never takes effect, so its retry must be executed. If the replay carried the id, the
     /// replicas would cache a success and would answer the retry from the cache.
@@ -92,7 +94,7 @@ impl Execution {
     /// Returns the change that stores the last write on disk, or None if that change is already queued.
     pub fn unsaved_change(&self) -> Option<Change> {
         let last = self.writes.writes().last()?;
-        // A renumbering or a rollback changes the version, and the new entry must then be saved as well.
+        // Compare versions, because a write that was given a new version or rolled back must be saved again.
         if self.appended.version == last.entry.version {
             return None;
         }

@@ -1,9 +1,9 @@
 //! `FullDisks`: the other nodes whose disks are full. A primary uses this list to refuse a value before it
 //! sends the value to any replica.
 //!
-//! A replica cannot protect its disk just by rejecting writes. After a rejection it must still store the
-//! rollback, which contains the previous value. During a rebalance a rollback is not possible, so the replica
-//! must store the new value after all.
+//! The primary has to check this, because a replica's own rejection does not keep data off its disk. The
+//! rejection causes a rollback, which contains the previous value and which the replica must store. During a
+//! rebalance a rollback is not possible, so the replica must even store the value that it rejected.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ impl FullDisks {
         }
     }
 
-    /// Checks that no other replica of `key` is known to have a full disk.
+    /// Fails with `OutOfSpace` if another replica of `key` is known to have a full disk.
     pub fn check(&self, key: Key<'_>, routing: &Routing) -> Result<(), StoreError> {
         let full = self.0.load();
         for (node, reason) in full.iter() {

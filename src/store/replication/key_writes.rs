@@ -30,10 +30,10 @@
 //! | any | `finish` | The writes end, and the replicas may mark them as committed. |
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
-//! A rollback is unsafe if another process may have written the key too, because the previous value would
-//! overwrite that write. This can happen during a rebalance, when another process may replay a write of the
-//! key or, if it runs an older release, make a new write. The writes then continue past their deadline, and
-//! their callers are told that the outcome is unknown.
+//! A rollback is unsafe if another process may have written the key too, because restoring the previous
+//! value would overwrite that write. This can happen during a rebalance. Another process may then replay a
+//! write of the key, and a process of an older release may even make a new write. If a rollback is unsafe,
+//! the writes continue past their deadline, and their callers are told that the outcome is unknown.
 
 use std::sync::Arc;
 
@@ -69,7 +69,8 @@ enum State {
     Writing {
         /// The key's entry before the first write. A rollback restores its value.
         before: Option<Entry>,
-        /// True if there is a single write, which is valid only as long as it directly follows `before`.
+        /// True for a single conditional write. Its condition was checked against `before`, so the write is
+        /// valid only if no other write of the key comes between the two.
         is_conditional: bool,
         /// True if the writes got larger versions because another process had written the key. A rollback
         /// would overwrite that other write.
@@ -84,7 +85,7 @@ enum State {
     },
     /// This process is replicating an existing entry under its existing version.
     Replaying {
-        /// The replicas that have stored the entry, as opposed to reporting a newer version.
+        /// The replicas that have stored the entry. Replicas that reported a newer version are not listed.
         kept_by: Vec<NodeId>,
         /// True if this node or another replica has a newer version of the key.
         is_superseded: bool,
@@ -125,7 +126,8 @@ impl KeyWrites {
             id: pending.id,
             sequence: ticket.sequence().begin(),
             entry,
-            // The replicas need `replaces` to find out which other writes this write has skipped.
+            // The replicas use `replaces` to find the older pending writes that this write has skipped. A
+            // skipped write never takes effect, so the replicas must forget its cached result.
             replaces: pending.replaces,
             outcome: pending.outcome,
             // The dead primary may have acknowledged the write, so no replica may reject it for lack of room.
@@ -143,10 +145,10 @@ impl KeyWrites {
         }
     }
 
-    /// Starts to tell all replicas that `entry` did not meet the condition of the write `id`, so that no
-    /// other attempt of that write is executed.
+    /// Starts replicating the result "condition not met" for the write `id`, whose condition was checked
+    /// against `entry`. The replicas cache this result, so that no other attempt of the write is executed.
     ///
-    /// The key does not change. The result travels with a replay of the key's current entry.
+    /// The key does not change. To deliver the result, this node resends (replays) the key's current entry.
     pub fn unmet(
         key: Key<'_>,
         ticket: WriteTicket,
@@ -166,7 +168,7 @@ impl KeyWrites {
     }
 
     /// Marks a single new write as conditional. If another node writes the key at the same time, a
-    /// conditional write is rolled back instead of being renumbered.
+    /// conditional write is rolled back, whereas a plain write would be resent with a larger version.
     pub fn conditional(mut self) -> KeyWrites {
         debug_assert_eq!(
             self.writes.len(),
@@ -241,8 +243,8 @@ impl KeyWrites {
     /// Records that `replica` has stored all the writes. `version` is the value that
     /// [`version`](KeyWrites::version) returned when the writes were sent.
     pub fn add_ack(&mut self, replica: NodeId, version: i64) {
-        // Another reply in the same round may have caused a renumbering or a rollback. This replica has
-        // then stored an outdated entry, so it must remain a target.
+        // Another reply in the same round may have given the writes new versions or started a rollback. In
+        // that case this replica has stored an outdated entry, so it must be sent the writes again.
         if version != self.version() {
             return;
         }
@@ -262,15 +264,15 @@ impl KeyWrites {
                 was_renumbered,
                 ..
             } => {
-                // A conditional write was checked against an entry that the other write replaces. It must
-                // not overtake that write, or both writes could succeed on the same condition.
+                // The condition was checked against an entry that the other write replaces. If this write
+                // were resent with a larger version, both writes could succeed on the same condition.
                 if *is_conditional {
                     self.begin_rollback(RefusalKind::Aborted.because(OVERTAKEN));
                     self.ticket.add_ack(replica.clone());
                     return;
                 }
-                // Several replicas may report a newer version in one round, and an earlier report may
-                // already have caused a renumbering that is large enough.
+                // Several replicas may report a newer version in one round. If an earlier report has already
+                // raised the versions of the writes above this `version`, there is nothing left to do.
                 if version < own_version {
                     return;
                 }
@@ -291,10 +293,11 @@ impl KeyWrites {
         }
     }
 
-    /// Handles the `version` of the key that this node has in its own table. The coordinator calls this
-    /// before it commits, because another coordinator may have sent a write to this node in the meantime.
+    /// Compares the writes with `version`, the key's version in this node's own table. The coordinator calls
+    /// this before it commits, because another coordinator may have sent this node a write in the meantime.
     ///
-    /// A newer version supersedes a replay, and causes the rollback of a conditional write.
+    /// If `version` is newer, a replay is marked as superseded (outdated) and a conditional write is rolled
+    /// back.
     pub fn on_own(&mut self, version: i64) {
         let is_overtaken = version > self.version();
         match &mut self.state {
@@ -310,9 +313,9 @@ impl KeyWrites {
 
     /// Starts to roll the writes back, and returns true. Their callers will be refused with `reason`.
     ///
-    /// Returns false for a rollback or a replay, because neither can be cancelled. Also returns false if a
-    /// rollback is unsafe. In that case the writes continue, and the replicas must keep them even if they
-    /// have no room.
+    /// Returns false if the writes are already a rollback or are a replay, because neither can be cancelled.
+    /// Also returns false if another process may have written the key, because a rollback would overwrite
+    /// that write. In that case the writes continue, and even a replica that has no room must store them.
     pub fn give_up(&mut self, reason: StoreError, routing: &Routing) -> bool {
         let State::Writing { was_renumbered, .. } = self.state else {
             return false;
@@ -321,7 +324,7 @@ impl KeyWrites {
         // would overwrite that write with the previous value.
         let is_only_writer = !was_renumbered && routing.has_one_placement_since(&self.ticket);
         if !is_only_writer {
-            // Committing is the only way left to end the writes, so no replica may keep rejecting them.
+            // The writes can now end only by committing, so every replica must store them even if it is full.
             for write in &mut self.writes {
                 write.must_keep = true;
             }
@@ -333,17 +336,18 @@ impl KeyWrites {
 
     /// Gives the writes new versions that are larger than `version`, and sends them to all replicas again.
     fn renumber_above(&mut self, version: i64, now: i64) {
-        // The other write may still be rolled back, so the new versions must exceed its rollback too.
+        // The write that has `version` may still be rolled back, and its rollback would get a larger
+        // version. The new versions must be larger than that one too.
         let mut newest = undo_of(version);
         for write in &mut self.writes {
             newest = self.ticket.sequence().next_version(now, newest);
             write.entry.version = newest;
             write.outcome.version = newest;
-            // The write follows the other coordinator's write instead of skipping it, so the replicas must
-            // not forget that write's result.
+            // This write now takes effect after the other coordinator's write. If `replaces` stayed set, the
+            // replicas would conclude that the other write had no effect, and would forget its result.
             write.replaces = None;
         }
-        // The replicas that have acknowledged so far hold the old versions, which the other write beats.
+        // The acknowledgements so far were for the old versions, so every replica must get the writes again.
         self.ticket.forget_acks();
     }
 
@@ -360,8 +364,8 @@ impl KeyWrites {
         };
         let was_conditional = *is_conditional;
         let before = before.take().unwrap_or_default();
-        // No version lies between a write and its rollback. The rollback therefore beats the cancelled
-        // writes at every replica, and it loses to any later write.
+        // A rollback gets the version directly after the write that it cancels. It therefore replaces the
+        // cancelled writes at every replica, but never replaces a later write.
         let entry = Entry {
             version: undo_of(self.version()),
             value: before.value,
@@ -369,7 +373,8 @@ impl KeyWrites {
         // Each write keeps its id, so that the replicas replace its cached result with "rolled back".
         for write in &mut self.writes {
             write.entry = entry.clone();
-            // The restored value depends on the previous entry, so any version in between is skipped.
+            // The rollback restores the value of `before`, so no write between the two has any effect.
+            // Setting `replaces` tells the replicas to forget the results of such writes.
             write.replaces.get_or_insert(before.version);
             write.outcome.is_undone = true;
             write.outcome.version = entry.version;
@@ -405,10 +410,11 @@ impl KeyWrites {
         }
     }
 
-    /// Returns true if a live replica has stored the replayed entry instead of reporting a newer version.
+    /// Returns true if this is a replay and at least one live replica has stored the replayed entry.
     ///
-    /// The coordinator calls this when all replicas have replied to a superseded replay. The entry must stay
-    /// pending at such a replica, so the replay is repeated until that replica has a newer entry too.
+    /// The coordinator calls this when the replay turns out to be superseded by a newer entry. A replica that
+    /// has stored the outdated entry must not commit it, so the replay is repeated until that replica has a
+    /// newer entry too.
     pub fn is_kept(&self, routing: &Routing) -> bool {
         let State::Replaying { kept_by, .. } = &self.state else {
             return false;
@@ -418,8 +424,8 @@ impl KeyWrites {
             .any(|node| routing.is_owner(node, self.key()))
     }
 
-    /// Restarts a superseded replay with a new `ticket`, so that it is sent to all replicas again. Returns
-    /// the ticket that the caller must release.
+    /// Restarts a replay that was superseded by a newer entry, so that it is sent to all replicas again. The
+    /// replay continues with the new `ticket`. Returns the spare ticket, which the caller must release.
     ///
     /// `committed` is the key's committed entry on this node, if there is one. If that entry is newer than
     /// the replayed entry, it is replicated instead.
@@ -429,8 +435,8 @@ impl KeyWrites {
             // process, so it must not continue with a ticket of the new process.
             return ticket;
         }
-        // The writer of the newer entry may not count the nodes that hold the replayed entry as replicas.
-        // Those nodes might then never get the newer entry unless this node sends it.
+        // Send the newer entry from here. Its coordinator may use another placement, in which the nodes that
+        // hold the replayed entry are not replicas, so those nodes might otherwise never receive it.
         if let Some(entry) = committed
             && entry.version > self.version()
             && let [write] = &mut self.writes[..]
@@ -438,8 +444,8 @@ impl KeyWrites {
             if entry.version == undo_of(write.entry.version) {
                 write.outcome.is_undone = true;
             }
-            // The id remains valid only for a rollback. Otherwise the entry comes from a different write,
-            // whose id this node does not know.
+            // Keep the write id only if the newer entry is the rollback of this write. Any other entry comes
+            // from a different write, whose id this node does not know.
             if !write.outcome.is_undone {
                 write.id = None;
             }
@@ -455,8 +461,8 @@ impl KeyWrites {
             kept_by.clear();
             *is_superseded = false;
         }
-        // The newer entry may arrive only with a rebalance, and that rebalance may be waiting for the old
-        // ticket. If the replay kept the old ticket, the two would wait for each other forever.
+        // Swap tickets to avoid a deadlock. The replay waits for the newer entry, which may arrive only in a
+        // rebalance, and that rebalance may be waiting for the old ticket to be released.
         std::mem::replace(&mut self.ticket, ticket)
     }
 

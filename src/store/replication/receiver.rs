@@ -1,4 +1,5 @@
-//! `ReplicaReceiver`: the replica's side of replication. It stores or rejects the writes that coordinators send.
+//! `ReplicaReceiver`: the replica's side of replication. It stores or rejects the writes that coordinators
+//! send.
 //!
 //! A stored write is pending, so nobody can read it. Each `replicate` call also reports which earlier writes
 //! the coordinator has committed, and the receiver then marks those writes as committed.
@@ -50,10 +51,11 @@ impl ReplicaReceiver {
         })
     }
 
-    /// Returns true if no coordinator with a different placement has sent a write within the last `time`.
+    /// Returns true if at least `time` has passed since a coordinator with a different placement last sent
+    /// this node a write, or if that has never happened.
     ///
-    /// A sweep must wait for this. In the other placement, this node may be a replica of keys that the sweep
-    /// would drop.
+    /// A sweep, which drops the keys that this node is not a replica of, must wait until this returns true.
+    /// In the coordinator's placement, this node may be a replica of those keys.
     pub fn is_quiet_for(&self, time: Duration) -> bool {
         let last = *self.stale_write_at.lock();
         last.is_none_or(|at| at.elapsed() > time)
@@ -74,21 +76,21 @@ impl ReplicaReceiver {
         committed_before: i64,
     ) -> ReplicateResult {
         let is_fenced = || self.view.routing().is_gone(primary);
-        // Locking a sender's list creates the list. This first check prevents lists from being created for
-        // processes that were never members.
+        // `pending.of` creates a list of pending writes for the sender if there is none. Checking the sender
+        // first avoids creating lists for processes that were never members.
         if is_fenced() {
             return fenced_reply(self.view.routing().current().id());
         }
         let mut pending = self.storage.pending.of(primary);
         let current = self.view.routing().current().id();
-        // The sender may have been declared down since the first check, and the replays may already have
-        // read its list. A write that was added after that would never be replayed.
+        // Check again now that the list is locked. If the sender has just been declared down, this node may
+        // already have read the list to complete (replay) its writes, and would overlook a write added now.
         if is_fenced() {
             return fenced_reply(current);
         }
         if current != placement_id {
-            // The time is set before the writes are stored. A sweep then either sees the time and keeps the
-            // keys, or has ended before the writes are in the table.
+            // Record the time before storing the writes, so that a sweep for unneeded keys cannot drop them.
+            // The sweep either sees the time and keeps the keys, or ends before the writes are in the table.
             *self.stale_write_at.lock() = Some(Instant::now());
         }
 
@@ -126,8 +128,8 @@ impl ReplicaReceiver {
         ReplicateResult::new(current as i64, rejections, !is_durable)
     }
 
-    /// Stores one write as pending. Adds the write's disk change to `changes`, and adds the versions that the
-    /// write skips to `skipped`.
+    /// Stores one write as pending, and adds its disk change to `changes`. If the write skips older pending
+    /// writes, so that they never take effect, their versions are added to `skipped`.
     fn store_write(
         &self,
         encoded: wire::Copy,
@@ -153,8 +155,8 @@ impl ReplicaReceiver {
                 .check_replicated_write(key, &write.entry)
                 .map_err(rejected)?;
         } else if !write.outcome.is_undone {
-            // When a network partition heals, the last writes of each side are replayed. Such a write may
-            // conflict with a value from the other side, and the lost value must be counted.
+            // When a network partition heals, each side resends (replays) its last writes. If such a write
+            // conflicts with a value from the other side, one of the values is lost and must be counted.
             self.losses.compare(&self.storage.table, key, &write.entry);
         }
 
@@ -175,8 +177,8 @@ impl ReplicaReceiver {
             }
             Applied::Kept => true,
             Applied::Known(is_committed) => {
-                // An unmet condition repeats the key's current entry. The row on disk holds the id of the
-                // write that created this entry, and saving the row again would lose that id.
+                // This write only reports an unmet condition and repeats the key's current entry. It is not
+                // saved, because that would overwrite the id of the write that created the entry on disk.
                 if write.outcome.is_unmet {
                     change = None;
                 }
@@ -207,13 +209,14 @@ impl ReplicaReceiver {
                 self.storage.table.finish(key, version);
             }
         }
-        // A write of this node may have begun since the first check, and may have read the table before the
-        // entry was stored. Checking again ensures that at least one of the two writes notices the other.
+        // This node may have begun its own write of the key since the first check, too early to see the entry
+        // that was just stored. Checking again ensures that at least one of the two writes notices the other.
         self.check_own_write(key, version)
     }
 
-    /// Rejects `version` unless it is newer than any version of the key that this node is writing as the
-    /// primary. Such a write is not in the table until it commits, so the table cannot detect the conflict.
+    /// Rejects `version` if this node, as the key's primary, is itself writing the same or a newer version.
+    /// The table cannot detect this conflict, because a primary's write enters the table only when it
+    /// commits.
     fn check_own_write(&self, key: Key<'_>, version: i64) -> Result<(), Box<Rejection>> {
         let own_version = self.storage.locks.pending_version(key);
         if own_version < version {
@@ -225,8 +228,9 @@ impl ReplicaReceiver {
 
     /// Returns the rejection of a write that is older than the version `newer` in this node's table.
     ///
-    /// If the write is marked `must_keep`, as every replay is, the rejection includes this node's committed
-    /// entry. The sender of a superseded replay needs that entry to replace its own pending write.
+    /// If the write is marked `must_keep`, the rejection includes this node's committed entry. A node that
+    /// replays a dead primary's write always sets this mark, and needs the entry to replace its outdated
+    /// copy.
     fn reject_as_outdated(&self, key: Key<'_>, newer: i64, must_keep: bool) -> Box<Rejection> {
         let mut committed = None;
         if let Some(held) = self.storage.table.look_up(key)

@@ -19,7 +19,8 @@ use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::Orphan;
 
-/// No further replays are started while the thread for stalled writes has this many keys in progress.
+/// Limits the keys that the thread for stalled writes has in progress. At the limit, new replays have to
+/// wait.
 const MAX_REPLAYS: usize = 10_000;
 
 /// Adds a replay to `executions` for each pending write on this node whose coordinator is gone.
@@ -30,7 +31,8 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
         if !may_replay || !routing.is_gone(&coordinator) {
             continue;
         }
-        // A write stays on the pending list until its replay ends, so it would otherwise be started twice.
+        // A write stays on the pending list until its replay ends. Without this set, the loop below would
+        // start a second replay of the same write.
         let in_progress = replays_in_progress(executions, &coordinator);
         let pending_writes = storage.pending.of(&coordinator).all();
         for (sequence, pending) in pending_writes {
@@ -43,7 +45,8 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
                     let writes = KeyWrites::replay(pending, entry, ticket);
                     executions.push(Execution::replay(writes, coordinator.clone(), sequence));
                 }
-                // A later write of the key is pending too, and both writes may still be rolled back together.
+                // Do not replay this write yet. A later write of the key is pending too, and the two writes
+                // may still be rolled back together.
                 Orphan::Wait => (),
                 // The table holds no pending entry of the key, so there is nothing left to replay.
                 Orphan::Forget => {
@@ -67,8 +70,8 @@ fn replays_in_progress(executions: &[Execution], coordinator: &NodeId) -> BTreeS
         .collect()
 }
 
-/// Handles a superseded replay to which all replicas have replied. Returns the replay if it must be sent
-/// again, and None if it has ended.
+/// Handles a replay that is superseded, which means that some replica has a newer entry. All replicas must
+/// have replied to it. Returns the replay if it must be sent again, and None if it has ended.
 pub(super) fn on_superseded(
     view: &View,
     storage: &Storage,
@@ -76,8 +79,8 @@ pub(super) fn on_superseded(
     mut replay: Execution,
     routing: &Routing,
 ) -> Option<Execution> {
-    // Some replicas have stored the replayed write and lack the newer entry. If the replay ended here, they
-    // would mark the superseded write as committed and serve it to readers.
+    // Keep replaying while some replicas have the replayed write but not the newer entry. If the replay ended
+    // here, they would mark the outdated write as committed and serve it to readers.
     if replay.writes.is_kept(routing) {
         let held = storage.table.look_up(replay.writes.key());
         let committed = held.filter(|held| held.is_finished).map(|held| held.entry);
@@ -86,10 +89,10 @@ pub(super) fn on_superseded(
         view.return_ticket(spare_ticket);
         return Some(replay);
     }
-    // If this node is a replica of the key, it will receive the newer entry. Until then the write stays
-    // pending here and may be replayed again. Any other node would wait forever, so it ends the write here.
+    // A replica of the key will receive the newer entry, so it leaves the write pending and may replay it
+    // again. A node that is not a replica would wait for that entry forever, so it ends the write now.
     if !routing.is_owner(routing.me(), replay.writes.key()) {
-        // This node will not learn whether the write was skipped, so it must not keep the cached result.
+        // This node will never learn whether the write took effect, so it must drop the cached result.
         dedup.leave_to_replicas(replay.writes.key());
         end_replay(storage, &replay);
     }

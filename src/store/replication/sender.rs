@@ -32,8 +32,8 @@ pub(super) type Outgoing<'a> = (&'a NodeId, &'a KeyWrites, &'a PendingWrite);
 pub(super) enum ReplicaResult {
     /// The replica has stored the write. The field is the id of the replica's current placement.
     Stored(u64),
-    /// The replica has a newer version of the key, which is the first field. The second field is the
-    /// replica's committed entry, which it includes when it rejects a replay.
+    /// The replica has a newer version of the key, and the first field is that version. If the rejected write
+    /// was a replay or was otherwise marked `must_keep`, the second field is the replica's committed entry.
     Newer(i64, Option<Entry>),
     /// The replica accepts no writes from this process, because it does not know the process or considers it
     /// gone. A replica whose disk has failed gives this response too.
@@ -48,7 +48,7 @@ pub(super) enum ReplicaResult {
 /// this node's current placement.
 ///
 /// Different replicas are called in parallel, and the messages for one replica are sent one after another.
-/// The function can block for the timeouts of one call for each of these consecutive messages.
+/// In the worst case, the timeouts of the messages for one replica therefore add up.
 pub(super) fn send_writes(
     peers: &Peers,
     placement_id: u64,
@@ -83,7 +83,8 @@ pub(super) fn send_writes(
         let send = |client: &mut SplitStoreClient, nth: usize| {
             send_message(client, placement_id, outgoing, &messages[nth].indexes)
         };
-        // This half of the call only reads the reply, so its arguments are placeholders.
+        // `receive` reads the reply without sending anything, so the arguments of `replicate` are
+        // placeholders.
         let receive = |client: &mut SplitStoreClient, _| {
             client.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
         };
@@ -97,8 +98,8 @@ pub(super) fn send_writes(
                         results[*index] = result;
                     }
                 }
-                // An unknown method means that the replica has exited too, and that a legacy node may have
-                // started at its address.
+                // "Unknown method" is treated like an unreachable replica. It means that the replica has
+                // exited and that another program, such as a legacy node, now listens at its address.
                 Err(e) if e.is_unreachable() || e.is_unknown_method() => {
                     peers.on_unreachable(replica, &e)
                 }
@@ -163,8 +164,9 @@ fn decode_rejection(rejection: wire::Rejection) -> ReplicaResult {
     }
     let reason = rejection.reason.unwrap_or_default();
     let error = StoreError::from_wire(rejection.kind, reason);
-    // Nodes of version 0.1.0 send neither this flag nor a kind. Their reason is classified as "out of space"
-    // only if their disk is full, so the kind can stand in for the flag.
+    // Nodes of version 0.1.0 send neither `is_disk_full` nor a kind, so the kind is derived from their
+    // reason. For those nodes, `OutOfSpace` always means a full disk, so it can stand in for the missing
+    // flag.
     let is_disk_full = rejection
         .is_disk_full
         .unwrap_or(error.kind() == RefusalKind::OutOfSpace);

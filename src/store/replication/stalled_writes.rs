@@ -2,7 +2,8 @@
 //! promptly.
 //!
 //! The thread resends each write until all live replicas have it, and tries to roll the write back once its
-//! deadline has passed. The same thread runs the [replays](super::replay).
+//! deadline has passed. It also runs the [replays](super::replay), which complete the writes of dead
+//! primaries.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::sys::Instant;
 /// earlier.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Resends stalled writes and runs replays until the store stops.
+/// Resends stalled writes and completes (replays) the writes of dead primaries, until the store stops.
 pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator: &Coordinator) {
     let mut executions: Vec<Execution> = Vec::new();
     while !view.is_stopped() {
@@ -36,8 +37,8 @@ pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator:
         coordinator.replicate_round(&mut executions);
         // There are no replies to fill in. The callers retry and find their results in the result cache.
         coordinator.commit_replicated(&mut executions, &mut []);
-        // The thread pauses even if no work is left. A superseded replay that has just ended may start
-        // again in the next pass, and without the pause that would be a busy loop.
+        // Pause even if no work is left, to avoid a busy loop. A replay that ended because a replica has a
+        // newer entry can leave its write pending, and the next pass would start that replay again at once.
         view.pause();
     }
 }
