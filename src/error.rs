@@ -149,10 +149,12 @@ impl Error {
         }
         let warning = format!("an earlier attempt {MAY_HAVE_TAKEN_EFFECT}");
         match self {
-            Error::Remote(peer, why) => {
+            Error::Remote(peer, why @ thrift::Error::User(_)) => {
                 let reason = format!("{}; {warning}", message(&why));
                 Error::Remote(peer, RefusalKind::OutcomeUnknown.because(reason).into())
             }
+            // Any other error means that this peer could not be used. Reporting a lost connection lets the
+            // clients go on to another node.
             other => {
                 let reason = format!("{other}; {warning}");
                 let lost = thrift::new_transport_error(TransportErrorKind::NotOpen, reason);
@@ -172,7 +174,8 @@ impl Error {
     }
 
     /// Returns true if the failed call may still have taken effect, so that repeating a write could apply it
-    /// twice. If it returns false, the write has not taken effect and never will.
+    /// twice. If it returns false, the write has not taken effect and never will. The one exception is a key
+    /// that belongs to a legacy node, which can serve a refused value until the rollback reaches it.
     ///
     /// It returns true for these errors:
     ///
@@ -275,5 +278,34 @@ fn bind_message(at: &Location, error: &io::Error) -> String {
             format!("the address {at} is in use; choose another port")
         }
         _ => format!("cannot listen on {at}: {error}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_error_after_an_unanswered_attempt_may_have_taken_effect() {
+        let peer: Location = "127.0.0.1:1".parse().unwrap();
+        let full = RefusalKind::OutOfSpace.because("the memory is full");
+        let refusal = Error::Remote(peer.clone(), full.into()).after_unanswered_attempt(&peer);
+        assert_eq!(refusal.refusal_kind(), Some(RefusalKind::OutcomeUnknown));
+
+        let unknown_method =
+            thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "write");
+        let unusable = [
+            Error::Refused(peer.clone(), io::ErrorKind::ConnectionRefused.into()),
+            Error::Remote(peer.clone(), unknown_method),
+        ];
+        for error in unusable {
+            assert!(!error.may_have_taken_effect(), "{error}");
+            let error = error.after_unanswered_attempt(&peer);
+            assert!(error.may_have_taken_effect(), "{error}");
+            assert!(
+                error.is_unreachable(),
+                "a client must try another node: {error}"
+            );
+        }
     }
 }
