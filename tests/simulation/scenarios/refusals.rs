@@ -39,8 +39,14 @@ fn a_definite_refusal_keeps_its_kind_from_the_replica_to_the_client() {
         assert_definite(client(1).put(b"a", &[0; 9_001]), RefusalKind::OverLimit);
         assert_definite(ring.put(b"a", &[0; 9_001]), RefusalKind::OverLimit);
         assert_definite(client(1).list(b"", b"", 0), RefusalKind::Invalid);
-        let without_key = call(1, |node| node.write_many(vec![Write::default()]));
-        assert_definite(without_key, RefusalKind::Invalid);
+        let without_key = Write {
+            key: None,
+            ..Write::default()
+        };
+        assert_definite(
+            call(1, |node| node.write_many(vec![without_key])),
+            RefusalKind::Invalid,
+        );
     });
 }
 
