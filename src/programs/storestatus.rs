@@ -30,8 +30,8 @@ const STATUSES: &str = cli::client_statuses!(
 ///
 /// The last line summarizes the state of the store, and starts with one of the following.
 ///
-/// `settled`: every key has all of its replicas. The line gives their number and, if the nodes have zones,
-/// the number of zones that they span.
+/// `settled`: every key has all of its replicas. The line gives the number of replicas per key. If the
+/// nodes have zones, it also gives the number of zones that hold each key.
 ///
 /// `settled, but`: the cluster has too few nodes for the configured number of replicas.
 ///

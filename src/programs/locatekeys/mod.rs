@@ -53,10 +53,10 @@ struct Options {
 
     /// Keep running until Ctrl-C, and print each key that the node takes over (requires --mine or --of)
     ///
-    /// Every key always has an owner. When a node fails, its keys move to other nodes within seconds,
-    /// including the keys that it had already processed. Two machines can work on the same key for a
-    /// moment after a membership change, and for as long as a network partition lasts. With --json, the
-    /// command also prints the keys that the node loses.
+    /// Think of each key as a job. When a node fails, all its jobs move to other nodes within seconds, so a
+    /// job that it had finished is printed again there. Two nodes can own the same job for a moment after
+    /// a membership change, and throughout a network partition. With --json, the command also prints the
+    /// keys that the node loses.
     #[arg(long, requires = "whose")]
     follow: bool,
 

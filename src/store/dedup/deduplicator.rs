@@ -127,9 +127,8 @@ impl Deduplicator {
         request: &WriteRequest,
         peer_replies: &HashMap<WriteId, WriteReply>,
     ) -> Option<WriteReply> {
-        // An attempt can be delayed for longer than results are cached. After the deadline, an earlier
-        // attempt may therefore have taken effect even if no result is cached, so the write must not be
-        // executed.
+        // The cache is only sure to keep a write's result until the write's deadline. An attempt that arrives
+        // later could miss the result of an earlier attempt and apply the write twice, so it is not executed.
         if Instant::now() >= request.deadline {
             return Some(WriteReply::Unfinished);
         }

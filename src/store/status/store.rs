@@ -105,7 +105,7 @@ impl StoreStatus {
             while ring(dialer, node)?.contains(gone) {
                 if Instant::now() >= deadline {
                     return Err(Error::Usage(format!(
-                        "{gone} is not out of reach of {node}, so it cannot be declared gone"
+                        "cannot declare {gone} gone, because {node} still lists it as running"
                     )));
                 }
                 thread::sleep(PAUSE);
