@@ -11,8 +11,8 @@ pub use super::writing::primary_clocks;
 
 /// The old name of `dedup`.
 pub mod once {
-    pub use super::recent_writes;
     pub use crate::store::dedup::transfer;
+    pub use crate::store::released_paths::recent_writes;
 }
 
 /// The old name of `dedup::result_cache`.
@@ -25,7 +25,7 @@ pub mod recent_writes {
 
 /// The old name of `partitions`.
 pub mod splits {
-    pub use super::{quorum, split_losses as losses};
+    pub use crate::store::released_paths::{quorum, split_losses as losses};
 }
 
 /// The old name of `partitions::losses`.
