@@ -18,6 +18,17 @@ use thrifty_p2p::store::{
     versions::Value as _,
 };
 
+// Hidden modules and types that were renamed after their release.
+#[allow(unused_imports)]
+use thrifty_p2p::store::{
+    consensus::{Fate, Fates, Seat, Sight, Stamp, Standing, Synod},
+    copies::key_writes::KeyWrites,
+    once::recent_writes::{Recall, RecentPage, RecentWrite, RecentWrites},
+    once::transfer::from_recent_write,
+    splits::{losses::SplitLosses, quorum::Quorum},
+    unfinished_copies::{Copies, Orphan, UnfinishedCopies, UnfinishedCopy},
+};
+
 use crate::common::run;
 
 const RELEASED: &str = include_str!("../data/released/interface.txt");
