@@ -31,7 +31,8 @@ pub struct LimitOptions {
     /// Maximum number of open connections from one IP address [default: 1000]
     ///
     /// For IPv6, a whole /64 network counts as one address. All local clients share the loopback address,
-    /// so it is limited only by --max-connections unless you set this option.
+    /// so by default only --max-connections limits that address. If you set this option, it applies to the
+    /// loopback address too.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections_per_ip: Option<u32>,
 

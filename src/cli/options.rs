@@ -89,9 +89,9 @@ pub struct NodeOptions {
 
     /// IP address at which other nodes and clients reach this node
     ///
-    /// By default, the node advertises the local address that it uses to reach its peer. If there is no such
-    /// address or it is a loopback address, the node uses the address of its host name, and as a last
-    /// resort 127.0.0.1.
+    /// By default, the node advertises the local address that it uses to reach its peer. If that address is
+    /// missing or is a loopback address, the node advertises the address that its host name resolves to. The
+    /// last resort is 127.0.0.1.
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
 
@@ -104,12 +104,12 @@ pub struct NodeOptions {
     /// Serve a status page, metrics and health checks over HTTP at this address
     ///
     /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
-    /// (for Prometheus), /livez, /readyz and /status.json. All of them are read-only. Without TLS, anyone
-    /// who can connect can read them.
+    /// (for Prometheus), /livez, /readyz and /status.json. All paths are read-only. Without TLS, anyone who
+    /// can connect can read these pages.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = http_address)]
     http: Option<SocketAddr>,
 
-    /// Attach a tag to this node, which all members can see (can be repeated)
+    /// Give this node a tag that all members can see (can be repeated)
     ///
     /// The tags of a node are limited to 4 KiB in total. The tag `zone=NAME` is special: a store places the
     /// replicas of each key in different zones, as long as there are enough zones.

@@ -64,10 +64,10 @@ struct Options {
 
     /// Print cluster events as they happen, until Ctrl-C
     ///
-    /// An event is printed when a member joins, leaves, restarts, is suspected of having failed, refutes
-    /// that suspicion or is declared down, and when keys change owners. With --json, each event is one
-    /// JSON object on its own line. The events come from one node. If that node stops answering, the
-    /// command switches to another node.
+    /// An event is printed when a member joins, leaves, restarts, is suspected of having failed, refutes that
+    /// suspicion or is declared down. An event is also printed when keys change owners. With --json, each
+    /// event is one JSON object on its own line. The events come from one node. If that node stops answering,
+    /// the command switches to another node.
     #[arg(long, conflicts_with_all = ["key", "leave", "watch"])]
     follow: bool,
 

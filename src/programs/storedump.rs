@@ -41,8 +41,8 @@ struct Options {
 
     /// Add an end marker, so that `storeload` can detect a truncated file
     ///
-    /// The last line then contains the number of pairs, and the first line announces that such a line
-    /// will follow. `storeload` refuses the file if it has been cut off.
+    /// The end marker is a last line that contains the number of key-value pairs. The first line of the file
+    /// announces the marker. `storeload` refuses the file if it has been cut off.
     #[arg(long)]
     end: bool,
 

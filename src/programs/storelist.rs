@@ -20,7 +20,7 @@ const MAX_KEYS: usize = 2_000_000;
 ///
 /// Special bytes are escaped in the same way as by `storedump`. A key that exists for the whole duration of
 /// the command is printed exactly once, even if nodes join or leave. If a member does not answer, the
-/// command waits up to two minutes for it and then fails.
+/// command waits up to two minutes for that member and then fails.
 #[derive(Parser)]
 #[command(name = "storelist", version, disable_help_flag = true, after_help = cli::STATUSES)]
 struct Options {
@@ -28,7 +28,7 @@ struct Options {
     #[arg(long, conflicts_with_all = ["long", "json"])]
     count: bool,
 
-    /// Also print the size of each value in bytes and its version, separated by tabs
+    /// After each key, print the value's size in bytes and the version, separated by tabs
     #[arg(long, conflicts_with = "json")]
     long: bool,
 

@@ -11,7 +11,7 @@ use crate::store::limits::MAX_VALUE;
 use clap::Parser;
 use jiff::{Span, SpanRelativeTo};
 
-/// Store VALUE under KEY, and wait until all replicas have it
+/// Store VALUE under KEY, and wait until all replicas have the value
 #[derive(Parser)]
 #[command(name = "storeput", version, disable_help_flag = true, after_help = cli::WRITE_STATUSES)]
 struct Options {

@@ -45,9 +45,9 @@ struct Options {
 
     /// Also store the keys on disk in this directory, so that they survive a power failure
     ///
-    /// Each node needs its own directory, and creates it if necessary. A write is acknowledged once all of
-    /// its replicas have it on disk. A node that restarts with the same directory keeps its identity, even
-    /// if its address has changed.
+    /// Each node needs its own directory, and creates it if necessary. A write is acknowledged once it is on
+    /// disk at every replica of the key. A node that restarts with the same directory keeps its identity,
+    /// even if its address has changed.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 
@@ -61,9 +61,9 @@ struct Options {
 
     /// Do not wait for missing members when the whole cluster restarts
     ///
-    /// Use this option if some members have lost their disks, and start all remaining members first. Keys
-    /// that were stored only on the missing members will be absent. If those members return later, values
-    /// written in the meantime replace their old values.
+    /// Use this option if some members have lost their disks. Before you use it, start all remaining members.
+    /// Keys that were stored only on the missing members will be absent. If a missing member returns later,
+    /// values written in the meantime replace the old values on that member.
     #[arg(long, requires = "data")]
     force_bootstrap: bool,
 

@@ -23,10 +23,10 @@ const STATUSES: &str = cli::client_statuses!(
 
 /// Show what the nodes of a store hold, and the progress of a rebalance
 ///
-/// The table has one row per node. It shows the node's state and software version, the number of keys for
-/// which it is the primary, the number and size of all keys that it holds, its share of the ring, its open
-/// connections, and the number of calls that it has served. A node that is `down` stays in the table for a
-/// day. If a node has closed connections, a line below the table counts them by reason.
+/// The table has one row per node. Each row shows the node's state, software version, share of the ring, open
+/// connections and number of calls served. The row also shows how many keys have this node as primary, and
+/// the number and size of all keys on the node. A node that is `down` stays in the table for a day. If a node
+/// has closed connections, a line below the table shows how many were closed for each reason.
 ///
 /// The last line summarizes the state of the store, and starts with one of the following.
 ///
@@ -72,8 +72,8 @@ struct Options {
     /// Tell all nodes that an unreachable member is permanently gone
     ///
     /// Use this option only if the member will never return with its data, for example because its host
-    /// was removed. Until you do, the cluster assumes that the member may still be running on the other
-    /// side of a network partition.
+    /// was removed. Until you declare the member gone, the cluster assumes that the member may still be
+    /// running on the other side of a network partition.
     #[arg(long, value_name = "HOST:PORT")]
     declare_gone: Option<Location>,
 

@@ -44,7 +44,7 @@ pub struct Options {
     #[arg(long, value_name = "SECONDS", default_value_t = 1)]
     pub warm_up: u64,
 
-    /// Measure each server N times, taking turns, and print the medians
+    /// Measure the servers in turn, N times each, and print the medians
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = from_1_to::<1000>)]
     pub rounds: usize,
 
@@ -67,7 +67,7 @@ pub struct Options {
     #[arg(long, value_name = "N", conflicts_with = "routing")]
     pub idle_connections: Option<usize>,
 
-    /// Also measure a bare echo server, to show the best result that this machine can reach
+    /// Also measure a bare echo server, to show the best result that is possible on this host
     ///
     /// The echo server exchanges messages of the same size as a read from the store.
     #[arg(long)]
@@ -100,7 +100,7 @@ pub struct Options {
 /// How calls are routed to the primary of each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Routing {
-    /// All calls go to one node, which forwards them
+    /// All calls go to one node, which forwards each call to the key's primary
     Proxy,
     /// Each worker has its own client, which calls the primary of each key directly
     Direct,

@@ -17,7 +17,7 @@ pub struct Workload {
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = from_1_to::<MAX_KEYS>)]
     pub keys: usize,
 
-    /// Use only the keys that the peer has to forward, because their primary is another node
+    /// Use only keys whose primary is not the peer, so that the peer has to forward the calls
     #[arg(long)]
     pub forwarded_only: bool,
 

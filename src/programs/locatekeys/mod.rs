@@ -33,7 +33,7 @@ const FLUSH_PAUSE: u8 = 20;
 /// The pause between two checks for membership changes.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-const AFTER_HELP: &str = "Example: to spread files over several machines, run this command on each of them:\n  \
+const AFTER_HELP: &str = "Example: to divide files among nodes, use the file names as keys. Run this on each node's host:\n  \
     find /data -name '*.gz' | locatekeys --mine --follow | xargs -d '\\n' -n1 -P4 process\n\n\
     Exit status: 0 on success; 2 if the arguments or the input are invalid; 3 if no suitable node can be \
     reached, or no node matches --mine, --of or --tag; 4 if the operation failed or timed out.";
@@ -53,10 +53,10 @@ struct Options {
 
     /// Keep running until Ctrl-C, and print each key that the node takes over (requires --mine or --of)
     ///
-    /// Think of each key as a job. When a node fails, all its jobs move to other nodes within seconds, so a
-    /// job that it had finished is printed again there. Two nodes can own the same job for a moment after
-    /// a membership change, and throughout a network partition. With --json, the command also prints the
-    /// keys that the node loses.
+    /// Think of each key as a job for the node that owns the key. When a node fails, other nodes take over
+    /// all its keys within seconds. Those keys are printed again for the new owners, even if the failed node
+    /// had already finished the jobs. Two nodes can own the same key for a moment after a membership change,
+    /// and throughout a network partition. With --json, the command also prints the keys that the node loses.
     #[arg(long, requires = "whose")]
     follow: bool,
 

@@ -26,8 +26,9 @@ pub struct Selection {
 
     /// Assign N owners to each key
     ///
-    /// The owners are separated by commas, in the order in which they would take over the key. With
-    /// --mine or --of, a key is printed if the selected node is any of its owners.
+    /// The owners of a key are printed in order of succession, separated by commas: if one owner fails, the
+    /// next takes over. With --mine or --of, a key is printed if the selected node is one of the key's
+    /// owners.
     #[arg(long, value_name = "N", default_value = "1")]
     copies: NonZeroUsize,
 

@@ -16,10 +16,11 @@ const FILE: &str = "File";
 ///
 /// The command reads the output of `storedump`, plain TSV, CSV and JSON Lines. The input may be gzipped,
 /// may be encoded in UTF-8 or UTF-16, and may use any line endings. The format is detected automatically,
-/// and ambiguous input is refused. If a key appears more than once, its last line wins.
+/// and ambiguous input is refused. If a key appears more than once, the last line with that key wins.
 ///
-/// A regular file is validated first. If it contains an invalid line, nothing is stored and the command
-/// exits with status 2. A pipe can only be read once, so the lines before the invalid line are stored.
+/// A regular file is validated first. If the file contains an invalid line, nothing is stored and the command
+/// exits with status 2. A pipe can only be read once and cannot be validated first, so the lines before an
+/// invalid line are stored.
 #[derive(Parser)]
 #[command(name = "storeload", version, disable_help_flag = true, after_help = cli::LOAD_STATUSES)]
 pub(super) struct Options {
@@ -34,7 +35,7 @@ pub(super) struct Options {
     #[arg(long)]
     pub skip_bad: bool,
 
-    /// If a pair in the file has already expired, delete its key from the store instead of skipping it
+    /// If a pair in the file has already expired, delete that key from the store instead of skipping the pair
     #[arg(long)]
     pub delete_expired: bool,
 
