@@ -33,7 +33,7 @@ const STATUSES: &str = cli::client_statuses!(
 /// `settled`: every key has all of its replicas. The line gives the number of replicas per key. If the
 /// nodes have zones, it also gives the number of zones that hold each key.
 ///
-/// `settled, but`: the cluster has too few nodes for the configured number of replicas.
+/// `settled, but ...` means that the cluster has too few nodes for the configured number of replicas.
 ///
 /// `rebalancing`: keys are being copied between nodes.
 ///

@@ -21,7 +21,7 @@ pub(super) struct Plan<'a> {
     pub reports: Vec<&'a Report>,
     /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
-    /// The nodes that hold the keys, or `None` unless this node's store has finished rebalancing and serves.
+    /// The nodes that hold the keys. It is set only while this node's store is settled and serves clients.
     pub settled: Option<&'a BTreeSet<NodeId>>,
     /// True if a node on the ring runs a version without consensus.
     pub has_older_nodes: bool,

@@ -123,7 +123,7 @@ impl ResultCache {
     /// Returns false in three cases:
     /// - This node is already executing the write.
     /// - This node has meanwhile learned the result of an earlier attempt.
-    /// - Another node may execute the write, because it asked about the write after this node last did.
+    /// - Another node might be about to execute the write, because it was the last one to ask for its result.
     pub fn begin(&self, id: WriteId, point: u32, now_ms: u64) -> bool {
         let mut shard = self.shard(id);
         // An `AskedFor` record blocks the write too. Two nodes may have asked each other at the same time and

@@ -154,8 +154,9 @@ impl Rebalance {
         {
             return true;
         }
-        // When two clusters merge, their lists are unrelated. This node keeps its list as long as another
-        // admitted node shares it. Otherwise it would change lists and restart its copy with every status.
+        // When two clusters merge, their placement lists are unrelated. This node keeps its own list as long
+        // as another admitted node shares it. Otherwise each status from the other cluster would make it
+        // change lists and start copying keys from the beginning.
         let mut others = self
             .statuses
             .iter()

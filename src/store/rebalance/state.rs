@@ -167,9 +167,9 @@ impl Rebalance {
 
     /// Returns true if this node is leaving and has completed its handoff, or cannot complete it.
     ///
-    /// The handoff is complete when all remaining members read by a placement without this node. It cannot
-    /// be completed once a member has continued without this node, because this node's keys may then be
-    /// stale. If no member remains, this returns false, and the caller decides how long to wait for a member.
+    /// The handoff is complete when all remaining members have stopped routing reads to this node. It has
+    /// failed if a member has given up waiting for this node's keys, because those keys may then be stale. If
+    /// no member remains, this returns false, and the caller decides how long to wait for a member.
     pub fn may_exit(&self) -> bool {
         let current = self.current();
         // A member that still reads by an older placement may read from this node or copy keys from it.
