@@ -61,7 +61,7 @@ use crate::error::Error;
 use crate::http::Source;
 use crate::location::Location;
 use crate::membership::Event;
-use crate::node::Node;
+use crate::node::{Node, Vitals};
 use crate::rpc::dispatch::FastPath;
 
 pub use serve::{serve, serve_base};
@@ -179,6 +179,19 @@ pub trait LocatorHandler: BaseHandler {
     /// The handler is not compatible with the peer's cluster.
     fn may_join(&self, _peer: &Location) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Returns what the service measures about itself. If a node's values are far worse than its peers', the
+    /// peers take it out of service. The server calls this method for each health probe, and it must not block.
+    fn vitals(&self) -> Vitals {
+        Vitals::default()
+    }
+
+    /// Returns true if the cluster can continue without `member`, which has been found faulty. Return false to
+    /// keep the member in service, for example because it holds the only copy of some data. The server calls
+    /// this method, and it may block briefly.
+    fn can_spare_member(&self, _member: &Location) -> bool {
+        true
     }
 
     /// Returns the source of the data that the service shows over HTTP (see

@@ -47,6 +47,9 @@ struct Member {
     /** True if the member is DOWN and its process is known to have exited. Otherwise a DOWN member
      * may still be running. */
     7: optional bool has_ended,
+    /** Set if the member is DOWN because it has taken itself out of service. It describes what its
+     * peers found wrong with it. Such a member has stopped serving, but keeps gossiping. */
+    8: optional string fault,
 }
 
 /** The membership information that one node sends to another. */
@@ -68,6 +71,9 @@ struct Gossip {
     /** Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
      * through which the sender is trying to join. Other nodes do not join through such a sender. */
     7: optional Location joins,
+    /** In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
+     * member is either the caller or the sender of the reply. */
+    8: optional Location review,
 }
 
 /** The kinds of membership events that `events` returns, as seen by the node that was called. */
@@ -142,6 +148,28 @@ struct NetworkTime {
     5: i64 date,
 }
 
+/** The reply to `health_probe`. */
+struct HealthProbeReply {
+    /** The padding of the request, cut to at most 12,000 bytes. */
+    1: binary padding,
+    /** How long a write currently waits for the node's disk, in microseconds. It is 0 if writes do
+     * not wait for a disk. */
+    2: i64 sync_micros,
+    /** True if none of the node's own calls has been answered recently. */
+    3: bool is_isolated,
+    /** True if the node is sending or receiving much data for a rebalance, which may slow it down. */
+    4: bool is_transferring,
+}
+
+/** The reply to `health_examine`. A member that is not healthy and has no fault could not be judged. */
+struct HealthFinding {
+    1: bool is_healthy,
+    /** What is wrong with the member, for example "it accepts no connections". */
+    2: optional string fault,
+    /** True if the member has a fault and the cluster can continue without it. */
+    3: bool can_be_spared,
+}
+
 service Base {
     void ping(),
     string service_type(),
@@ -196,4 +224,24 @@ service Locator extends Base {
     Events events(1: i64 after, 2: i32 timeout_ms),
     /** Returns the node's clocks. Nodes of earlier releases may not know this method. */
     NetworkTime network_time(),
+
+    /*
+     * The health checks, with which nodes take a member out of service when they cannot use it.
+     * Nodes of version 0.1.0 do not know these methods.
+     */
+
+    /** Measures the node. The padding shows whether large messages get through in both directions. */
+    HealthProbeReply health_probe(1: binary padding),
+    /**
+     * Probes the member at `location` and some of its peers for about two seconds, and compares
+     * them. `network` is the caller's cluster name. If `admitted_fault` is not empty, the member has
+     * reported that fault itself, and the node only says whether it can be spared. Fails if
+     * `location` is not a member.
+     */
+    HealthFinding health_examine(1: string network, 2: Location location, 3: string admitted_fault),
+    /**
+     * Tells the process of this `generation` that most of its examiners have found a fault in it. If
+     * `can_be_spared` is true, the process takes itself out of service.
+     */
+    void health_verdict(1: i64 generation, 2: string fault, 3: bool can_be_spared),
 }

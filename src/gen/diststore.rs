@@ -1819,12 +1819,18 @@ pub struct NodeStats {
   pub program: Option<String>,
   /// The members that the node is waiting for while the whole cluster restarts from disk.
   pub missing: Option<Vec<locator::Location>>,
+  /// The members that are out of service, as ADDRESS:PORT, each with a description of its fault.
+  pub out_of_service: Option<BTreeMap<String, String>>,
+  /// A fault that its peers have found in this node. The node stays in service if it is needed.
+  pub fault: Option<String>,
+  /// The members that are currently holding up this node's writes.
+  pub stalled_by: Option<Vec<locator::Location>>,
   /// If the node's disk is full, the reason with which it refuses writes.
   pub full_disk: Option<String>,
 }
 
 impl NodeStats {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, out_of_service: F18) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F18: Into<Option<BTreeMap<String, String>>> {
     NodeStats {
       keys: keys.into(),
       primary_keys: primary_keys.into(),
@@ -1843,7 +1849,10 @@ impl NodeStats {
       stops_on_split: stops_on_split.into(),
       program: program.into(),
       missing: missing.into(),
-      full_disk: full_disk.into(),
+      out_of_service: out_of_service.into(),
+      fault: None,
+      stalled_by: None,
+      full_disk: None,
     }
   }
 }
@@ -1868,6 +1877,9 @@ impl TSerializable for NodeStats {
     let mut f_15: Option<bool> = None;
     let mut f_16: Option<String> = None;
     let mut f_17: Option<Vec<locator::Location>> = Some(Vec::new());
+    let mut f_18: Option<BTreeMap<String, String>> = None;
+    let mut f_19: Option<String> = None;
+    let mut f_20: Option<Vec<locator::Location>> = None;
     let mut f_30: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
@@ -1962,6 +1974,31 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_17 = Some(val);
         },
+        18 => {
+          let map_ident = i_prot.read_map_begin()?;
+          let mut val: BTreeMap<String, String> = BTreeMap::new();
+          for _ in 0..map_ident.size {
+            let map_key_8 = i_prot.read_string()?;
+            let map_val_9 = i_prot.read_string()?;
+            val.insert(map_key_8, map_val_9);
+          }
+          i_prot.read_map_end()?;
+          f_18 = Some(val);
+        },
+        19 => {
+          let val = i_prot.read_string()?;
+          f_19 = Some(val);
+        },
+        20 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_10 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_10);
+          }
+          i_prot.read_list_end()?;
+          f_20 = Some(val);
+        },
         30 => {
           let val = i_prot.read_string()?;
           f_30 = Some(val);
@@ -1991,6 +2028,9 @@ impl TSerializable for NodeStats {
       stops_on_split: f_15,
       program: f_16,
       missing: f_17,
+      out_of_service: f_18,
+      fault: f_19,
+      stalled_by: f_20,
       full_disk: f_30,
     };
     Ok(ret)
@@ -2095,6 +2135,30 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.out_of_service {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Map, 18))?;
+      o_prot.write_map_begin(&TMapIdentifier::new(TType::String, TType::String, fld_var.len() as i32))?;
+      for (k, v) in fld_var {
+        o_prot.write_string(k)?;
+        o_prot.write_string(v)?;
+      }
+      o_prot.write_map_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.fault {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 19))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.stalled_by {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 20))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     if let Some(ref fld_var) = self.full_disk {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 30))?;
       o_prot.write_string(fld_var)?;
@@ -2125,6 +2189,9 @@ impl Default for NodeStats {
       stops_on_split: Some(false),
       program: Some("".to_owned()),
       missing: Some(Vec::new()),
+      out_of_service: Some(BTreeMap::new()),
+      fault: Some("".to_owned()),
+      stalled_by: Some(Vec::new()),
       full_disk: Some("".to_owned()),
     }
   }
@@ -2632,8 +2699,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_8 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_8);
+            let list_elem_11 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_11);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -2735,8 +2802,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_9 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_9);
+            let list_elem_12 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -2745,8 +2812,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_10 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_10);
+            let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_13);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -2918,8 +2985,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_11 = i_prot.read_i64()?;
-            val.push(list_elem_11);
+            let list_elem_14 = i_prot.read_i64()?;
+            val.push(list_elem_14);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3154,13 +3221,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_12: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_15: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_12.push(list_elem_13);
+              let list_elem_16 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_15.push(list_elem_16);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_12);
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3185,8 +3252,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_14);
+            let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3547,8 +3614,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
+            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3561,8 +3628,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = i_prot.read_i64()?;
-            val.push(list_elem_16);
+            let list_elem_19 = i_prot.read_i64()?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3688,8 +3755,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_20 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3706,8 +3773,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = i_prot.read_i32()?;
-            val.push(list_elem_18);
+            let list_elem_21 = i_prot.read_i32()?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3976,8 +4043,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
+            let list_elem_22 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4301,8 +4368,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_23 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4311,8 +4378,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_24 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4662,8 +4729,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = i_prot.read_i64()?;
-            val.push(list_elem_22);
+            let list_elem_25 = i_prot.read_i64()?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -4672,8 +4739,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -4682,8 +4749,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -4692,8 +4759,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -4702,8 +4769,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -5912,6 +5979,15 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_examine(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_health_examine(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_verdict(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_health_verdict(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_ping(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TBaseProcessFunctions::process_ping(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -7359,6 +7435,15 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "network_time" => {
         self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
       },
+      "health_probe" => {
+        self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_examine" => {
+        self.process_health_examine(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_verdict" => {
+        self.process_health_verdict(message_ident.sequence_number, i_prot, o_prot)
+      },
       "ping" => {
         self.process_ping(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -8252,8 +8337,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_30 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8328,8 +8413,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_31 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8397,8 +8482,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = i_prot.read_bytes()?;
-            val.push(list_elem_29);
+            let list_elem_32 = i_prot.read_bytes()?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8473,8 +8558,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_33 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8962,8 +9047,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_34 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9338,8 +9423,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_35 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -9618,8 +9703,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_36 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9694,8 +9779,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_37 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9765,8 +9850,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = i_prot.read_bytes()?;
-            val.push(list_elem_35);
+            let list_elem_38 = i_prot.read_bytes()?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9850,8 +9935,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_39 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -329,6 +329,9 @@ pub struct Member {
   /// True if the member is DOWN and its process is known to have exited. Otherwise a DOWN member
   /// may still be running.
   pub has_ended: Option<bool>,
+  /// Set if the member is DOWN because it has taken itself out of service. It describes what its
+  /// peers found wrong with it. Such a member has stopped serving, but keeps gossiping.
+  pub fault: Option<String>,
 }
 
 impl Member {
@@ -341,6 +344,7 @@ impl Member {
       tags: tags.into(),
       forget_in: forget_in.into(),
       has_ended: has_ended.into(),
+      fault: None,
     }
   }
 }
@@ -355,6 +359,7 @@ impl TSerializable for Member {
     let mut f_5: Option<BTreeMap<String, String>> = None;
     let mut f_6: Option<i64> = None;
     let mut f_7: Option<bool> = None;
+    let mut f_8: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -397,6 +402,10 @@ impl TSerializable for Member {
           let val = i_prot.read_bool()?;
           f_7 = Some(val);
         },
+        8 => {
+          let val = i_prot.read_string()?;
+          f_8 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -412,6 +421,7 @@ impl TSerializable for Member {
       tags: f_5,
       forget_in: f_6,
       has_ended: f_7,
+      fault: f_8,
     };
     Ok(ret)
   }
@@ -458,6 +468,11 @@ impl TSerializable for Member {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.fault {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 8))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -473,6 +488,7 @@ impl Default for Member {
       tags: Some(BTreeMap::new()),
       forget_in: Some(0),
       has_ended: Some(false),
+      fault: Some("".to_owned()),
     }
   }
 }
@@ -501,6 +517,9 @@ pub struct Gossip {
   /// Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
   /// through which the sender is trying to join. Other nodes do not join through such a sender.
   pub joins: Option<Location>,
+  /// In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
+  /// member is either the caller or the sender of the reply.
+  pub review: Option<Location>,
 }
 
 impl Gossip {
@@ -513,6 +532,7 @@ impl Gossip {
       full: full.into(),
       learned: learned.into(),
       joins: joins.into(),
+      review: None,
     }
   }
 }
@@ -527,6 +547,7 @@ impl TSerializable for Gossip {
     let mut f_5: Option<bool> = Some(false);
     let mut f_6: Option<bool> = Some(false);
     let mut f_7: Option<Location> = None;
+    let mut f_8: Option<Location> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -568,6 +589,10 @@ impl TSerializable for Gossip {
           let val = Location::read_from_in_protocol(i_prot)?;
           f_7 = Some(val);
         },
+        8 => {
+          let val = Location::read_from_in_protocol(i_prot)?;
+          f_8 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -583,6 +608,7 @@ impl TSerializable for Gossip {
       full: f_5,
       learned: f_6,
       joins: f_7,
+      review: f_8,
     };
     Ok(ret)
   }
@@ -628,6 +654,11 @@ impl TSerializable for Gossip {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.review {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 8))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -643,6 +674,7 @@ impl Default for Gossip {
       full: Some(false),
       learned: Some(false),
       joins: None,
+      review: None,
     }
   }
 }
@@ -1044,6 +1076,215 @@ impl Default for NetworkTime {
       time: Some(0),
       earliest: Some(0),
       date: Some(0),
+    }
+  }
+}
+
+//
+// HealthProbeReply
+//
+
+/// The reply to `health_probe`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct HealthProbeReply {
+  /// The padding of the request, cut to at most 12,000 bytes.
+  pub padding: Option<Vec<u8>>,
+  /// How long a write currently waits for the node's disk, in microseconds. It is 0 if writes do
+  /// not wait for a disk.
+  pub sync_micros: Option<i64>,
+  /// True if none of the node's own calls has been answered recently.
+  pub is_isolated: Option<bool>,
+  /// True if the node is sending or receiving much data for a rebalance, which may slow it down.
+  pub is_transferring: Option<bool>,
+}
+
+impl HealthProbeReply {
+  pub fn new<F1, F2, F3, F4>(padding: F1, sync_micros: F2, is_isolated: F3, is_transferring: F4) -> HealthProbeReply where F1: Into<Option<Vec<u8>>>, F2: Into<Option<i64>>, F3: Into<Option<bool>>, F4: Into<Option<bool>> {
+    HealthProbeReply {
+      padding: padding.into(),
+      sync_micros: sync_micros.into(),
+      is_isolated: is_isolated.into(),
+      is_transferring: is_transferring.into(),
+    }
+  }
+}
+
+impl TSerializable for HealthProbeReply {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<HealthProbeReply> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = Some(Vec::new());
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<bool> = Some(false);
+    let mut f_4: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = HealthProbeReply {
+      padding: f_1,
+      sync_micros: f_2,
+      is_isolated: f_3,
+      is_transferring: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.padding {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.sync_micros {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_isolated {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_transferring {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for HealthProbeReply {
+  fn default() -> Self {
+    HealthProbeReply{
+      padding: Some(Vec::new()),
+      sync_micros: Some(0),
+      is_isolated: Some(false),
+      is_transferring: Some(false),
+    }
+  }
+}
+
+//
+// HealthFinding
+//
+
+/// The reply to `health_examine`. A member that is not healthy and has no fault could not be judged.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct HealthFinding {
+  pub is_healthy: Option<bool>,
+  /// What is wrong with the member, for example "it accepts no connections".
+  pub fault: Option<String>,
+  /// True if the member has a fault and the cluster can continue without it.
+  pub can_be_spared: Option<bool>,
+}
+
+impl HealthFinding {
+  pub fn new<F1, F2, F3>(is_healthy: F1, fault: F2, can_be_spared: F3) -> HealthFinding where F1: Into<Option<bool>>, F2: Into<Option<String>>, F3: Into<Option<bool>> {
+    HealthFinding {
+      is_healthy: is_healthy.into(),
+      fault: fault.into(),
+      can_be_spared: can_be_spared.into(),
+    }
+  }
+}
+
+impl TSerializable for HealthFinding {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<HealthFinding> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<bool> = Some(false);
+    let mut f_2: Option<String> = None;
+    let mut f_3: Option<bool> = Some(false);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bool()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_string()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = HealthFinding {
+      is_healthy: f_1,
+      fault: f_2,
+      can_be_spared: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.is_healthy {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 1))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.fault {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.can_be_spared {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for HealthFinding {
+  fn default() -> Self {
+    HealthFinding{
+      is_healthy: Some(false),
+      fault: Some("".to_owned()),
+      can_be_spared: Some(false),
     }
   }
 }
@@ -1825,6 +2066,25 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   fn events(&mut self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
   /// Returns the node's clocks. Nodes of earlier releases may not know this method.
   fn network_time(&mut self) -> thrift::Result<NetworkTime>;
+  /// Measures the node. The padding shows whether large messages get through in both directions.
+  #[allow(unused_variables)]
+  fn health_probe(&mut self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_probe"))
+  }
+  /// Probes the member at `location` and some of its peers for about two seconds, and compares
+  /// them. `network` is the caller's cluster name. If `admitted_fault` is not empty, the member has
+  /// reported that fault itself, and the node only says whether it can be spared. Fails if
+  /// `location` is not a member.
+  #[allow(unused_variables)]
+  fn health_examine(&mut self, network: String, location: Location, admitted_fault: String) -> thrift::Result<HealthFinding> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_examine"))
+  }
+  /// Tells the process of this `generation` that most of its examiners have found a fault in it. If
+  /// `can_be_spared` is true, the process takes itself out of service.
+  #[allow(unused_variables)]
+  fn health_verdict(&mut self, generation: i64, fault: String, can_be_spared: bool) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_verdict"))
+  }
 }
 
 pub trait TLocatorSyncClientMarker {}
@@ -2137,6 +2397,87 @@ impl <C: TThriftClient + TLocatorSyncClientMarker + TBaseSyncClientMarker> TLoca
       result.ok_or()
     }
   }
+  fn health_probe(&mut self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("health_probe", TMessageType::Call, self.sequence_number());
+        let call_args = LocatorHealthProbeArgs { padding };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("health_probe", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = LocatorHealthProbeResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn health_examine(&mut self, network: String, location: Location, admitted_fault: String) -> thrift::Result<HealthFinding> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("health_examine", TMessageType::Call, self.sequence_number());
+        let call_args = LocatorHealthExamineArgs { network, location, admitted_fault };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("health_examine", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = LocatorHealthExamineResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn health_verdict(&mut self, generation: i64, fault: String, can_be_spared: bool) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("health_verdict", TMessageType::Call, self.sequence_number());
+        let call_args = LocatorHealthVerdictArgs { generation, fault, can_be_spared };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("health_verdict", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = LocatorHealthVerdictResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -2175,6 +2516,25 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   fn handle_events(&self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
   /// Returns the node's clocks. Nodes of earlier releases may not know this method.
   fn handle_network_time(&self) -> thrift::Result<NetworkTime>;
+  /// Measures the node. The padding shows whether large messages get through in both directions.
+  #[allow(unused_variables)]
+  fn handle_health_probe(&self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_probe"))
+  }
+  /// Probes the member at `location` and some of its peers for about two seconds, and compares
+  /// them. `network` is the caller's cluster name. If `admitted_fault` is not empty, the member has
+  /// reported that fault itself, and the node only says whether it can be spared. Fails if
+  /// `location` is not a member.
+  #[allow(unused_variables)]
+  fn handle_health_examine(&self, network: String, location: Location, admitted_fault: String) -> thrift::Result<HealthFinding> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_examine"))
+  }
+  /// Tells the process of this `generation` that most of its examiners have found a fault in it. If
+  /// `can_be_spared` is true, the process takes itself out of service.
+  #[allow(unused_variables)]
+  fn handle_health_verdict(&self, generation: i64, fault: String, can_be_spared: bool) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_verdict"))
+  }
 }
 
 pub struct LocatorSyncProcessor<H: LocatorSyncHandler> {
@@ -2222,6 +2582,15 @@ impl <H: LocatorSyncHandler> LocatorSyncProcessor<H> {
   }
   fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_examine(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TLocatorProcessFunctions::process_health_examine(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_verdict(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TLocatorProcessFunctions::process_health_verdict(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_ping(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TBaseProcessFunctions::process_ping(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -2648,6 +3017,117 @@ impl TLocatorProcessFunctions {
       },
     }
   }
+  pub fn process_health_probe<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = LocatorHealthProbeArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_health_probe(args.padding) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("health_probe", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = LocatorHealthProbeResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("health_probe", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("health_probe", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_health_examine<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = LocatorHealthExamineArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_health_examine(args.network, args.location, args.admitted_fault) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("health_examine", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = LocatorHealthExamineResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("health_examine", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("health_examine", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_health_verdict<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = LocatorHealthVerdictArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_health_verdict(args.generation, args.fault, args.can_be_spared) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("health_verdict", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = LocatorHealthVerdictResult {  };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("health_verdict", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("health_verdict", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: LocatorSyncHandler> TProcessor for LocatorSyncProcessor<H> {
@@ -2689,6 +3169,15 @@ impl <H: LocatorSyncHandler> TProcessor for LocatorSyncProcessor<H> {
       },
       "network_time" => {
         self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_probe" => {
+        self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_examine" => {
+        self.process_health_examine(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_verdict" => {
+        self.process_health_verdict(message_ident.sequence_number, i_prot, o_prot)
       },
       "ping" => {
         self.process_ping(message_ident.sequence_number, i_prot, o_prot)
@@ -3885,6 +4374,359 @@ impl LocatorNetworkTimeResult {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorHealthProbeArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorHealthProbeArgs {
+  padding: Vec<u8>,
+}
+
+impl LocatorHealthProbeArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorHealthProbeArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("LocatorHealthProbeArgs.padding", &f_1)?;
+    let ret = LocatorHealthProbeArgs {
+      padding: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.padding)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorHealthProbeResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorHealthProbeResult {
+  result_value: Option<HealthProbeReply>,
+}
+
+impl LocatorHealthProbeResult {
+  fn ok_or(self) -> thrift::Result<HealthProbeReply> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for LocatorHealthProbe"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorHealthProbeResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<HealthProbeReply> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = HealthProbeReply::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorHealthProbeResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorHealthExamineArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorHealthExamineArgs {
+  network: String,
+  location: Location,
+  admitted_fault: String,
+}
+
+impl LocatorHealthExamineArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorHealthExamineArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = None;
+    let mut f_2: Option<Location> = None;
+    let mut f_3: Option<String> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Location::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_string()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("LocatorHealthExamineArgs.network", &f_1)?;
+    verify_required_field_exists("LocatorHealthExamineArgs.location", &f_2)?;
+    verify_required_field_exists("LocatorHealthExamineArgs.admitted_fault", &f_3)?;
+    let ret = LocatorHealthExamineArgs {
+      network: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      location: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      admitted_fault: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_string(&self.network)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+    self.location.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
+    o_prot.write_string(&self.admitted_fault)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorHealthExamineResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorHealthExamineResult {
+  result_value: Option<HealthFinding>,
+}
+
+impl LocatorHealthExamineResult {
+  fn ok_or(self) -> thrift::Result<HealthFinding> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for LocatorHealthExamine"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorHealthExamineResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<HealthFinding> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = HealthFinding::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorHealthExamineResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorHealthVerdictArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorHealthVerdictArgs {
+  generation: i64,
+  fault: String,
+  can_be_spared: bool,
+}
+
+impl LocatorHealthVerdictArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorHealthVerdictArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<String> = None;
+    let mut f_3: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_string()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("LocatorHealthVerdictArgs.generation", &f_1)?;
+    verify_required_field_exists("LocatorHealthVerdictArgs.fault", &f_2)?;
+    verify_required_field_exists("LocatorHealthVerdictArgs.can_be_spared", &f_3)?;
+    let ret = LocatorHealthVerdictArgs {
+      generation: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      fault: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      can_be_spared: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.generation)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_string(&self.fault)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+    o_prot.write_bool(self.can_be_spared)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorHealthVerdictResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorHealthVerdictResult {
+}
+
+impl LocatorHealthVerdictResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    Ok(())
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorHealthVerdictResult> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorHealthVerdictResult {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

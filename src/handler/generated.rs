@@ -106,6 +106,34 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
         Ok(self.node().tell_time())
     }
 
+    fn handle_health_probe(&self, padding: Vec<u8>) -> thrift::Result<locator::HealthProbeReply> {
+        Ok(self.node().answer_probe(padding, self.vitals()))
+    }
+
+    fn handle_health_examine(
+        &self,
+        network: String,
+        location: locator::Location,
+        admitted_fault: String,
+    ) -> thrift::Result<locator::HealthFinding> {
+        let member = Location::try_from(&location).map_err(|e| e.to_string())?;
+        self.node()
+            .answer_examination(&network, &member, &admitted_fault, || {
+                self.can_spare_member(&member)
+            })
+    }
+
+    fn handle_health_verdict(
+        &self,
+        generation: i64,
+        fault: String,
+        can_be_spared: bool,
+    ) -> thrift::Result<()> {
+        self.node()
+            .accept_verdict(generation, &fault, can_be_spared);
+        Ok(())
+    }
+
     fn handle_members(&self) -> thrift::Result<locator::Gossip> {
         Ok(self.node().full_state())
     }

@@ -64,6 +64,8 @@ failed_calls counter Number of calls that ended with an exception, by method
 call_duration_seconds histogram Time from receiving the first byte of a call to sending the last byte of its reply
 members gauge Number of cluster members in each state, as seen by this node
 members_out_of_reach gauge Number of members that appear down but may be running behind a network partition
+members_out_of_service gauge Number of members that are out of service because their peers cannot use them
+member_fault gauge Always 1. The labels name a member that its peers have found faulty, and the reason
 gossip_rounds counter Number of gossip rounds that this node has started
 gossip_messages counter Number of gossip messages that this node has sent or received
 gossip_bytes counter Total size of the gossip messages that this node has sent or received
@@ -142,10 +144,14 @@ impl Metrics {
     /// Writes the line for one sample. Labels with an empty name are left out.
     fn add_line(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels = labels.iter().filter(|(label, _)| !label.is_empty());
-        // Label values need no escaping. Method names are recorded only for methods that exist, so a client
-        // cannot inject text here.
+        let escaped = |value: &str| {
+            value
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n")
+        };
         let labels: Vec<String> = labels
-            .map(|(label, of)| format!("{label}=\"{of}\""))
+            .map(|(label, of)| format!("{label}=\"{}\"", escaped(of)))
             .collect();
         let labels = match labels.is_empty() {
             true => String::new(),
@@ -186,6 +192,20 @@ impl Metrics {
         }
     }
 
+    fn add_health(&mut self, node: &Node) {
+        let mut faults = node.members_out_of_service();
+        self.add("members_out_of_service", faults.len());
+        faults.extend(node.fault().map(|fault| (node.location().clone(), fault)));
+        self.describe("member_fault");
+        for (member, fault) in &faults {
+            self.add_line(
+                "member_fault",
+                &[("member", member.name()), ("reason", fault)],
+                1,
+            );
+        }
+    }
+
     fn add_membership(&mut self, node: &Node) {
         let members = node.members();
         let states = [Status::Alive, Status::Suspect, Status::Down, Status::Left];
@@ -218,6 +238,7 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     metrics.add_server(node);
     metrics.add_methods(node);
     metrics.add_membership(node);
+    metrics.add_health(node);
     source.add_metrics(&mut metrics);
     match format {
         Format::Text => metrics.text,

@@ -126,9 +126,8 @@ impl HttpService {
             "/livez" => Answer::new(OK, TEXT, "ok\n"),
             "/readyz" if is_ready(source) => Answer::new(OK, TEXT, "ready\n"),
             "/readyz" => {
-                let why = source
-                    .alarm()
-                    .unwrap_or("the node is joining or leaving the cluster".into());
+                let why =
+                    alarm(source).unwrap_or("the node is joining or leaving the cluster".into());
                 Answer::new(UNAVAILABLE, TEXT, why + "\n")
             }
             "/metrics" => {
@@ -171,7 +170,12 @@ impl HttpService {
 fn here(source: &dyn Source) -> Value {
     let node = source.node();
     let members = node.members();
-    let members = members.iter().map(member_json);
+    let faults = node.members_out_of_service();
+    let members = members.iter().map(|member| {
+        let mut object = member_json(member);
+        object["fault"] = json!(faults.get(&member.location));
+        object
+    });
     let events = node.recent_events().into_iter();
     let events = events.map(|(at, text)| json!({ "at": at, "text": text }));
     json!({
@@ -188,7 +192,19 @@ fn here(source: &dyn Source) -> Value {
 fn is_ready(source: &dyn Source) -> bool {
     let node = source.node();
     let is_leaving = node.endpoint().shutdown().is_requested();
-    node.has_joined() && source.is_serving() && !is_leaving && source.alarm().is_none()
+    node.has_joined() && source.is_serving() && !is_leaving && alarm(source).is_none()
+}
+
+/// Describes the problem that keeps clients away from this node, if there is one.
+fn alarm(source: &dyn Source) -> Option<String> {
+    let node = source.node();
+    match node.fault() {
+        Some(fault) if node.is_out_of_service() => {
+            Some(format!("this node is out of service: {fault}"))
+        }
+        Some(fault) => Some(format!("this node is faulty: {fault}")),
+        None => source.alarm(),
+    }
 }
 
 fn page() -> Answer {

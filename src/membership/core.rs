@@ -13,6 +13,7 @@ mod queries;
 mod reports;
 mod schedule;
 mod timers;
+mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,6 +108,13 @@ pub struct Membership {
     /// The DOWN members that are not proven to have exited (see `failure_detector`), each with the time
     /// at which it became DOWN.
     out_of_reach: BTreeMap<Location, Duration>,
+    /// The DOWN members that have taken themselves out of service, each with its fault. This node may be
+    /// one of them (see `withdrawal`).
+    faults: BTreeMap<Location, String>,
+    /// The peer that answered this node's latest successful exchange, and when that call was made.
+    last_answer: Option<(Location, Duration)>,
+    /// The duration of the fastest exchange with the current generation of each member.
+    fastest_exchanges: BTreeMap<Location, Duration>,
     /// For each member that was declared gone, its last incarnation and the time until which gossip
     /// about it is ignored.
     declared_gone: BTreeMap<Location, (i64, Duration)>,
@@ -186,6 +194,9 @@ impl Membership {
             indirect_probes: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             out_of_reach: BTreeMap::new(),
+            faults: BTreeMap::new(),
+            last_answer: None,
+            fastest_exchanges: BTreeMap::new(),
             declared_gone: BTreeMap::new(),
             keeps_out_of_reach: false,
             urgent: BTreeSet::new(),

@@ -118,6 +118,7 @@
 //! | `core/calls` | how calls are made, and what an `exchange` contains |
 //! | `core/merge`, `core/apply` | merging received records, and acting on a changed record |
 //! | `core/failure_detector` | how failed calls lead to SUSPECT and DOWN |
+//! | `core/withdrawal` | how a member that is out of service declares itself DOWN, and returns |
 //! | `core/legacy` | legacy nodes, which do not know `exchange` |
 //! | `member`, `tags`, `table`, `gossip` | the member record, its tags, the table of all records, and the gossip message |
 //! | `action`, `event`, `core/reports` | the outputs: calls to make, and events |

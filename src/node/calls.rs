@@ -63,6 +63,7 @@ impl Node {
     pub fn report_unreachable(&self, location: &Location, error: &Error) {
         let failure = self.failure_of(location, error);
         self.decide(|membership, now| membership.report_unreachable(now, location, failure));
+        self.request_review(location);
     }
 
     /// Asks the node at `location` for its cluster name. Returns `None` if it does not reply with one.

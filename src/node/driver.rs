@@ -8,10 +8,11 @@ use log::{debug, warn};
 use super::Node;
 use super::activity::Count;
 use super::calls::Peer;
+use super::health::HealthNews;
 use crate::error::Error;
 use crate::location::Location;
-use crate::locator::{self, TLocatorSyncClient};
-use crate::membership::{Action, Event, Gossip, Outcome, Reply, Request, config};
+use crate::locator::TLocatorSyncClient;
+use crate::membership::{Action, Event, Failure, Gossip, Outcome, Reply, Request, config};
 use crate::sys::thread;
 
 /// After this long without contact, a node compares clocks before it serves again, because a machine
@@ -95,10 +96,12 @@ impl Node {
 
     fn call_and_report(&self, action: &Action) {
         let began = self.shared.millis();
-        let Some(outcome) = self.perform(action) else {
+        let mut news = HealthNews::default();
+        let Some(outcome) = self.perform(action, &mut news) else {
             return self.decide(|membership, now| membership.lose_call(now, action.token));
         };
         let has_contact = matches!(outcome, Ok(Reply::Gossip(_)));
+        let has_failed = matches!(outcome, Err(Failure::NoReply | Failure::Refused));
         let peers = &self.shared.local_peers;
         let ended = outcome.is_err().then(|| peers.ended(&action.peer));
         let more = self.decide(|membership, now| {
@@ -108,19 +111,27 @@ impl Node {
             }
             more
         });
+        self.act_on(news);
+        if has_failed {
+            self.request_review(&action.peer);
+        }
+        let mut ended_isolation = None;
         if has_contact {
             if self.shared.silence_at(began) > LONG_SILENCE {
                 self.compare_clocks();
             }
-            self.shared.record_contact(began);
+            ended_isolation = self.shared.record_contact(began);
         }
         self.dispatch(more);
+        if let Some(silence) = ended_isolation {
+            self.on_reconnected(silence);
+        }
     }
 
     /// Makes one call. Returns `None` if this process lacks the resources for the call, or if the
     /// request was built for an earlier generation of this node. Neither case says anything about the
-    /// peer's health.
-    fn perform(&self, action: &Action) -> Option<Outcome> {
+    /// peer's health. What a reply says about the health of members is stored in `news`.
+    fn perform(&self, action: &Action, news: &mut HealthNews) -> Option<Outcome> {
         let peer = &action.peer;
         let timeout = config::CALL_TIMEOUT;
         let to_wire = |all: &[Location]| all.iter().map(Into::into).collect();
@@ -137,10 +148,11 @@ impl Node {
         }
         let request = |client: &mut Peer| match &action.request {
             Request::Exchange(gossip) => {
-                let (gossip, activity) = (locator::Gossip::from(gossip), &self.shared.activity);
+                let (gossip, activity) = (self.encode_gossip(gossip), &self.shared.activity);
                 activity.add_sent(&gossip);
                 let reply = client.exchange(gossip)?;
                 activity.add_received(&reply);
+                *news = HealthNews::of(&reply);
                 Ok(Reply::Gossip(Gossip::try_from(reply)?))
             }
             Request::PingReq(target) => client.ping_req(target.into()).map(Reply::PingReq),

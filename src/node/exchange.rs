@@ -1,6 +1,7 @@
 //! Handles exchanges of member records that peers or the store start, rather than the driver.
 
 use super::Node;
+use super::health::HealthNews;
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::{self, TLocatorSyncClient};
@@ -15,10 +16,16 @@ impl Node {
     pub(crate) fn on_exchange(&self, gossip: locator::Gossip) -> thrift::Result<locator::Gossip> {
         let activity = &self.shared.activity;
         activity.add_received(&gossip);
+        let news = HealthNews::of(&gossip);
         let gossip = Gossip::try_from(gossip)?;
+        let sender = gossip.sender.clone();
         self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
         let reply = self.decide(|membership, now| membership.on_exchange(now, gossip));
-        let reply = locator::Gossip::from(&reply);
+        self.act_on(news);
+        let reply = locator::Gossip {
+            review: self.review_hint_for(&sender).as_ref().map(Into::into),
+            ..self.encode_gossip(&reply)
+        };
         activity.add_sent(&reply);
         Ok(reply)
     }
@@ -43,7 +50,7 @@ impl Node {
         let state = self.shared.state.lock();
         let (gossip, joins) = (state.membership.full_state(), state.joins.clone());
         drop(state);
-        locator::Gossip::from(&Gossip { joins, ..gossip })
+        self.encode_gossip(&Gossip { joins, ..gossip })
     }
 }
 

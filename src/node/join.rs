@@ -53,7 +53,7 @@ impl Node {
     /// Returns true if the node started a cluster. `may_join` can reject the chosen peer. After the
     /// join, ring changes are passed to `on_change`.
     ///
-    /// The server must already be running. Blocks for at most 25 seconds, plus one second for each
+    /// The server must already be running. Blocks for at most 40 seconds, plus one second for each
     /// peer.
     ///
     /// # Errors
@@ -75,6 +75,7 @@ impl Node {
             // If this fails, the first exchange asks again.
             let _ = self.take_time(peer);
             self.check_clock(peer)?;
+            self.check_callback(peer)?;
         }
         self.start(on_change).map_err(Error::Io)?;
         let Some(peer) = peer else {

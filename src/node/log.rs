@@ -80,13 +80,30 @@ impl Node {
     fn log_event(&self, event: &Event) {
         match event.kind {
             EventKind::Suspected => self.shared.activity.add(Count::Suspicions, 1),
-            EventKind::Refuted(_) => self.shared.activity.add(Count::Refutations, 1),
+            EventKind::Refuted(_) => {
+                self.shared.activity.add(Count::Refutations, 1);
+                // A node that the others cannot call is suspected again and again. They cannot send it a
+                // verdict either, so it has to ask for one.
+                self.request_review(self.location());
+            }
             _ if event.is_ring_change() && event.location == *self.location() => return,
             _ => (),
         }
         let ((level, kind), text) = (rank(event), describe(event));
         log!(level, "{text}");
         self.keep_event(kind, text, Some(event), None);
+    }
+
+    /// Logs `text`, which is about `member`, and adds it to the event history. No lock may be held.
+    pub(super) fn log_notice(&self, level: Level, member: &Location, text: String) {
+        log!(level, "{text}");
+        self.shared.activity.history.add(locator::Event {
+            at: Some(self.unix_millis()),
+            kind: Some(Kind::NOTICE),
+            location: Some(member.into()),
+            text: Some(text),
+            ..locator::Event::default()
+        });
     }
 
     fn keep_event(&self, kind: Kind, text: String, event: Option<&Event>, moved: Option<f64>) {

@@ -9,6 +9,8 @@
 //! * The **event thread** logs membership changes, adds them to the event history, and informs the
 //!   handler.
 //! * The **timekeeper** compares the node's time with the time of other members.
+//! * **Review** threads check the health of members whose calls are slow, and a **probation** thread runs
+//!   while this node is out of service.
 //! * The server's **connection threads** deliver the requests of other nodes.
 //!
 //! A single lock guards the state machine. It is never held during a call, so nodes cannot deadlock
@@ -16,11 +18,13 @@
 //! replaces after each change.
 
 mod activity;
+mod callback;
 mod calls;
 mod clock;
 mod driver;
 mod events;
 mod exchange;
+mod health;
 mod history;
 mod join;
 mod local_peers;
@@ -42,6 +46,7 @@ use crate::membership::{Failure, Member, Membership, Now, Status};
 use crate::rpc::dialer::Dialer;
 
 pub use self::activity::Count;
+pub use self::health::Vitals;
 
 /// A member of a cluster. Cloning is cheap, and clones refer to the same node.
 #[derive(Clone)]
@@ -230,7 +235,9 @@ impl Node {
     /// Returns the location and generation of each down member whose process is proven to have exited.
     pub(crate) fn ended(&self) -> Vec<(Location, i64)> {
         self.read(|membership| {
-            let down = membership.members().filter(|it| it.status == Status::Down);
+            let is_down =
+                |it: &&Member| it.status == Status::Down && it.location != *self.location();
+            let down = membership.members().filter(is_down);
             let ended =
                 down.filter(|it| membership.out_of_reach().all(|(at, _)| *at != it.location));
             ended

@@ -11,6 +11,7 @@ use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
 use super::events::PendingEvents;
+use super::health::Health;
 use super::local_peers::LocalPeers;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
@@ -56,6 +57,8 @@ pub(super) struct Shared {
     pub local_peers: LocalPeers,
     /// True if a member only counts as exited when there is proof (see `Node::require_proof`).
     pub requires_proof: AtomicBool,
+    /// The state of the health checks.
+    pub health: Health,
     /// The node's counters and event history.
     pub activity: Activity,
     /// The node's own threads, joined when it stops.
@@ -200,6 +203,7 @@ impl Shared {
             isolations: AtomicU64::new(0),
             local_peers,
             requires_proof: AtomicBool::new(false),
+            health: Health::default(),
             activity: Activity::new(now.unix_millis),
             threads: Mutex::default(),
         }
@@ -272,12 +276,15 @@ impl Shared {
     }
 
     /// Records that a member has answered a call that started at `began` (see
-    /// [`millis`](Shared::millis)). Must be called after the reply has been merged.
-    pub fn record_contact(&self, began: u64) {
+    /// [`millis`](Shared::millis)). Must be called after the reply has been merged. If this call ends an
+    /// isolation, returns how long the node had been without contact.
+    pub fn record_contact(&self, began: u64) -> Option<Duration> {
         if self.is_isolated_at(began) {
             self.isolations.fetch_add(1, Release);
         }
-        self.contact_at.fetch_max(began, Release);
+        let before = self.contact_at.fetch_max(began, Release);
+        let silence = Duration::from_millis(began.saturating_sub(before));
+        (silence >= ISOLATED_AFTER).then_some(silence)
     }
 
     fn is_isolated_at(&self, millis: u64) -> bool {
@@ -317,8 +324,8 @@ impl Node {
         self.shared.generation.load(Acquire)
     }
 
-    /// Returns true if this node has recently heard from another member, or is alone. Otherwise the
-    /// other members may have declared it down.
+    /// Returns true if another member has recently answered this node, or if the node is alone. Otherwise
+    /// the other members may have declared it down.
     pub(crate) fn has_contact(&self) -> bool {
         let shared = &self.shared;
         shared.view.load().is_alone || !shared.is_isolated_at(shared.millis())

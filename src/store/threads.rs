@@ -73,7 +73,7 @@ impl Threads {
 fn move_keys(store: &Store) {
     let view = &store.view;
     let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
-    while !view.is_stopped() {
+    while view.wait_until_in_service() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
         store.guard.log_missing_members(&mut reported_missing);
@@ -106,7 +106,7 @@ fn move_keys(store: &Store) {
 /// nodes with a full disk have free space again.
 fn expire_values(store: &Store) {
     let mut cursor = Cursor::default();
-    while !store.view.is_stopped() {
+    while store.view.wait_until_in_service() {
         // After the end of the table, or after an error, the scan starts again from the beginning.
         cursor = match store.expiry.expire_part(&cursor) {
             Ok(next) => next.unwrap_or_default(),
@@ -124,7 +124,7 @@ fn expire_values(store: &Store) {
 /// waiting.
 fn keep_legacy_nodes_in_step(store: &Store) {
     let (mut checker, mut executed) = (Checker::default(), None);
-    while !store.view.is_stopped() {
+    while store.view.wait_until_in_service() {
         let changes = store.view.changes();
         store.legacy.update_doubts();
         store.restart.bootstrap_among_legacy_nodes();

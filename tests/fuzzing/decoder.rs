@@ -20,7 +20,7 @@ pub trait Decoder {
 }
 
 /// The methods that have a number of their own.
-const METHODS: [&str; 35] = [
+const METHODS: [&str; 38] = [
     "ping",
     "service_type",
     "service_types",
@@ -56,6 +56,9 @@ const METHODS: [&str; 35] = [
     "stats",
     "events",
     "list_keys",
+    "health_probe",
+    "health_examine",
+    "health_verdict",
 ];
 
 /// The number of a method. All unknown methods share one number.

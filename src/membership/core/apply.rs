@@ -28,6 +28,10 @@ impl Membership {
     pub(super) fn run_timers(&mut self) {
         while let Some(location) = self.timers.pop_due(self.now.monotonic) {
             match self.table.get(&location).cloned() {
+                Some(member) if member.status == Status::Suspect && self.is_unfit_to_judge() => {
+                    let deadline = self.now.monotonic + config::SUSPECT_TIMEOUT;
+                    self.timers.set(&location, deadline);
+                }
                 Some(member) if member.status == Status::Suspect => {
                     self.apply(member.with_status(Status::Down));
                     self.end_grace(&location);
@@ -54,6 +58,14 @@ impl Membership {
         self.out_of_reach.remove(location);
         self.timers.cancel(location);
         let suspect_since = self.suspect_since.remove(location);
+        let is_new_generation = before.is_some_and(|before| before.generation != member.generation);
+        if is_new_generation {
+            self.fastest_exchanges.remove(location);
+        }
+        // This node's own fault outlives a change of its generation, for example after a long pause.
+        if member.status != Status::Down || (is_new_generation && *location != self.me) {
+            self.faults.remove(location);
+        }
         match member.status {
             Status::Alive => {
                 self.urgent.remove(location);
@@ -64,6 +76,9 @@ impl Membership {
                 self.suspect_since.insert(location.clone(), now);
                 self.timers
                     .set(location, now + self.suspect_timeout(location));
+            }
+            Status::Down if *location == self.me => {
+                self.remove_from_ring(location, EventKind::Down)
             }
             Status::Down => self.on_down(member, suspect_since),
             Status::Left => {
@@ -151,7 +166,7 @@ impl Membership {
     }
 
     /// Keeps the record of a member that is off the ring for `retention`.
-    fn keep_record(&mut self, location: &Location, retention: Duration) {
+    pub(super) fn keep_record(&mut self, location: &Location, retention: Duration) {
         if *location != self.me {
             self.timers.set(location, self.now.monotonic + retention);
         }
@@ -183,6 +198,8 @@ impl Membership {
         self.remove_from_ring(location, EventKind::Down);
         self.timers.cancel(location);
         self.out_of_reach.remove(location);
+        self.faults.remove(location);
+        self.fastest_exchanges.remove(location);
         self.listed_by.remove(location);
         self.table.forget(location);
     }

@@ -85,7 +85,7 @@ impl Membership {
     /// Returns true if the member is DOWN and there is proof that its process has exited.
     pub(super) fn has_ended(&self, member: &Member) -> bool {
         let is_down = member.status == Status::Down && !member.is_legacy();
-        is_down && !self.out_of_reach.contains_key(&member.location)
+        is_down && member.location != self.me && !self.out_of_reach.contains_key(&member.location)
     }
 
     /// Picks a random member that has exited and was not declared gone. Each probe reports one such
@@ -171,7 +171,8 @@ impl Membership {
         } else {
             self.rumors.iter().collect()
         };
-        if may_lack_own {
+        // A DOWN record is not part of the digest, so a peer that lacks it would never ask for it.
+        if may_lack_own || self.has_withdrawn() {
             included.insert(&self.me);
         }
         if self.status_of(peer).is_some_and(|s| s != Status::Alive) {

@@ -51,6 +51,10 @@ use crate::membership::tags::Tags;
 /// that does not reply is DOWN after 16 s.
 const WORST_HEALTH: u32 = 3;
 
+/// Other members call a node at least once in this time, and answer at least one of its calls. A node for
+/// which only the former is true can receive connections but cannot open any.
+const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
+
 impl Membership {
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
@@ -116,6 +120,7 @@ impl Membership {
     pub(super) fn on_proof(&mut self, location: &Location) -> bool {
         let was_out_of_reach = self.out_of_reach.remove(location).is_some();
         if was_out_of_reach {
+            self.faults.remove(location);
             self.push_event(location, EventKind::Exited);
         }
         was_out_of_reach
@@ -168,7 +173,10 @@ impl Membership {
             return;
         };
         let has_refuted = member.incarnation != probe.incarnation;
-        if has_refuted || self.has_contact_since(target, probe.called_at) {
+        if has_refuted
+            || self.has_contact_since(target, probe.called_at)
+            || self.is_unfit_to_judge()
+        {
             return;
         }
         if probe.is_cut_off {
@@ -204,6 +212,31 @@ impl Membership {
             config::URGENT_REFUSED_SUSPECT_TIMEOUT
         } else {
             config::REFUSED_SUSPECT_TIMEOUT
+        }
+    }
+
+    /// Returns true if this node's failed calls say nothing about other members. That is the case while it
+    /// is out of service, and while other members reach it although none of its own calls is answered.
+    pub(super) fn is_unfit_to_judge(&self) -> bool {
+        let is_one_way = self.last_answer.as_ref().is_some_and(|(_, answered_at)| {
+            self.contacts.values().any(|contact| {
+                let is_recent = self.now.monotonic < contact.at + ONE_WAY_TIME;
+                is_recent && contact.at > *answered_at + ONE_WAY_TIME
+            })
+        });
+        is_one_way || self.has_withdrawn()
+    }
+
+    /// Records that `call` has been answered by the member that was called.
+    pub(super) fn record_answer(&mut self, call: &Call) {
+        self.last_answer = Some((call.peer.clone(), call.called_at));
+        if self.ring.contains(&call.peer) {
+            let duration = self.now.monotonic.saturating_sub(call.called_at);
+            let fastest = self
+                .fastest_exchanges
+                .entry(call.peer.clone())
+                .or_insert(duration);
+            *fastest = duration.min(*fastest);
         }
     }
 
@@ -264,6 +297,7 @@ impl Membership {
 
     /// Records that a message from `sender` has arrived, which shows that its process is running.
     pub(super) fn record_contact(&mut self, sender: &Location, digest: Option<u64>) {
+        self.keep_if_withdrawn(sender);
         if *sender != self.me && self.ring.contains(sender) {
             let at = self.now.monotonic;
             self.urgent.remove(sender);

@@ -222,7 +222,7 @@ impl Membership {
 
     /// Sets the time. Every input calls this first. A late input means that the process was
     /// paused.
-    fn advance_to(&mut self, now: Now) {
+    pub(super) fn advance_to(&mut self, now: Now) {
         let expected = self.wake_at().max(self.now.monotonic);
         self.now = now;
         let late = now.monotonic.saturating_sub(expected);

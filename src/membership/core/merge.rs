@@ -80,6 +80,7 @@ impl Membership {
         }
         self.candidates.remove(&call.peer);
         self.end_cut_link(&call.peer);
+        self.record_answer(&call);
         let is_gossip = call.purpose == Purpose::Gossip;
         let is_useful = result.learned || reply.learned;
         if is_gossip {

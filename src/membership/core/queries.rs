@@ -65,6 +65,12 @@ impl Membership {
         self.contacts.get(location).copied()
     }
 
+    /// Returns the duration of the fastest exchange with the current generation of a member, which shows how
+    /// far away the member is. Returns `None` if this node has not called it yet.
+    pub(crate) fn fastest_exchange(&self, location: &Location) -> Option<Duration> {
+        self.fastest_exchanges.get(location).copied()
+    }
+
     /// Returns each member that this node cannot reach directly, together with a helper that can reach
     /// it.
     pub fn cut_links(&self) -> impl Iterator<Item = (&Location, &Location)> {

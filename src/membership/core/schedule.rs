@@ -16,6 +16,9 @@ use crate::membership::rng::Rng;
 /// is likely to be running.
 const JOIN_FANOUT: usize = 3;
 
+/// If no exchange has been answered for this long, the previous probe has failed.
+const ANSWER_OVERDUE: Duration = Duration::from_millis(750);
+
 /// DOWN members that are called in one `RECONNECT_INTERVAL`.
 const MAX_RECONNECTS: usize = 4;
 
@@ -92,6 +95,14 @@ impl Membership {
             ]
         };
         for peer in peers.into_iter().flatten() {
+            self.exchange_with(&peer, Purpose::Probe);
+        }
+        // If the scheduled probes keep going to a member that does not answer, this node would consider itself
+        // isolated and stop serving. So it also calls the member that answered last.
+        if let Some((peer, called_at)) = self.last_answer.clone()
+            && self.now.monotonic > called_at + ANSWER_OVERDUE
+            && self.ring.contains(&peer)
+        {
             self.exchange_with(&peer, Purpose::Probe);
         }
     }

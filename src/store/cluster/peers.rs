@@ -136,6 +136,22 @@ impl Peers {
         }
     }
 
+    /// Returns the members of the current placement that are holding up writes. A call to such a member has
+    /// either just failed, or is about to time out.
+    pub fn stalling(&self) -> BTreeSet<Location> {
+        let routing = self.view.routing();
+        let slow = self.owners.slow(PEER_TIMEOUTS.reply * 3 / 4);
+        let silences = self.silences.lock();
+        let has_just_failed = |member: &NodeId| {
+            let silence = silences.get(member);
+            silence.is_some_and(|(_, last)| last.elapsed() < PEER_TIMEOUTS.reply * 2)
+        };
+        let members = routing.current().members();
+        let stalling =
+            members.filter(|member| has_just_failed(member) || slow.contains(&member.location));
+        stalling.map(|member| member.location.clone()).collect()
+    }
+
     /// Returns the nodes to which a call has been in progress for longer than `time`.
     pub fn slow(&self, time: Duration) -> BTreeSet<Location> {
         let split = [&self.primaries, &self.owners].map(|pool| pool.slow(time));

@@ -1,12 +1,13 @@
-//! `Throttle`: detects whether clients are keeping this node busy.
+//! `Throttle`: detects whether clients or a rebalance are keeping this node busy.
 //!
-//! While they are, a rebalance transfers keys slowly. At full speed it would use the whole machine and slow
-//! every client down.
+//! While clients are, a rebalance transfers keys slowly. At full speed it would use the whole machine and slow
+//! every client down. While a rebalance is, the health checks expect this node to be slower than its peers.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use crate::store::table::Page;
 use crate::sys::{Instant, Mutex, processor_time, thread};
 
 /// Calls are counted over windows of this length.
@@ -19,6 +20,12 @@ const BUSY_CALLS: u64 = 20;
 /// While clients keep nodes busy, a thread pauses after each page of keys for this multiple of the CPU time
 /// that it spent on the page. The sending node works about as long, so a transfer uses a sixteenth of a core.
 const PAUSE_PER_WORK: u32 = 30;
+
+/// A page with fewer bytes than this puts no noticeable load on a link or a disk.
+const LARGE_PAGE: usize = 32 * 1024;
+
+/// A node counts as transferring keys for this long after it has sent or received a large page.
+const TRANSFER_TIME: Duration = Duration::from_secs(4);
 
 /// Pauses after a page of keys, to leave the CPU to clients. `before` is this thread's CPU time before the page.
 ///
@@ -35,6 +42,8 @@ pub(crate) struct Throttle {
     /// The last completed window. The lock is held briefly, including while `calls` is read for comparison.
     /// Client requests never take it.
     last: Mutex<Option<Window>>,
+    /// When this node last sent or received a large page of keys. The lock is held only briefly.
+    transferred_at: Mutex<Option<Instant>>,
 }
 
 /// The state at the end of the last window.
@@ -48,6 +57,24 @@ impl Throttle {
     /// Counts one client call.
     pub fn record_call(&self) {
         self.calls.fetch_add(1, Relaxed);
+    }
+
+    /// Records that this node has sent or received `page` for a rebalance.
+    pub fn record_page(&self, page: &Page) {
+        let sizes = page
+            .entries
+            .iter()
+            .map(|(key, entry)| key.len() + entry.value_len());
+        if sizes.sum::<usize>() >= LARGE_PAGE {
+            *self.transferred_at.lock() = Some(Instant::now());
+        }
+    }
+
+    /// Returns true if this node is sending or receiving many keys for a rebalance.
+    pub fn is_transferring(&self) -> bool {
+        self.transferred_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < TRANSFER_TIME)
     }
 
     /// Returns true if the node was busy during the last completed window.

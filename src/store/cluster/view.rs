@@ -30,6 +30,9 @@ use crate::sys::{ArcSwap, Condvar, Instant, Mutex, MutexGuard};
 /// The pause between two attempts of a call. A change to the rebalance ends the pause early.
 const RETRY: Duration = Duration::from_millis(10);
 
+/// How often the background threads of a node that is out of service check whether it has returned.
+const SERVICE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// This node's view of its cluster. Shared between threads.
 pub(crate) struct View {
     pub node: Node,
@@ -87,9 +90,12 @@ impl View {
     /// Returns true if this node may serve requests with the snapshot `routing`. Never blocks.
     ///
     /// Under consensus the node needs a lease. Otherwise it must be in contact with the cluster, and must not
-    /// have been isolated or declared down since the snapshot was taken. A node whose disk has failed never
-    /// serves.
+    /// have been isolated or declared down since the snapshot was taken. A node that is out of service or whose
+    /// disk has failed never serves.
     pub fn is_current(&self, routing: &Routing) -> bool {
+        if self.node.is_out_of_service() {
+            return false;
+        }
         // The other members cannot remove this node while its lease runs, so no write can have bypassed it.
         if routing.is_agreed() {
             return self.agreement.has_lease(routing.me())
@@ -199,7 +205,7 @@ impl View {
     }
 
     /// Waits until every membership change so far has been applied to the routing. Returns false if `timeout`
-    /// passes or the store stops before that.
+    /// passes, the store stops or the node goes out of service before that.
     pub fn wait_for_members(&self, timeout: Duration) -> bool {
         let (revision, deadline) = (self.node.revision(), Instant::now() + timeout);
         loop {
@@ -207,7 +213,7 @@ impl View {
             let changes = self.changes();
             let left = deadline.saturating_duration_since(Instant::now());
             let is_updated = self.rebalanced_revision.load(Acquire) >= revision;
-            if is_updated || left.is_zero() || self.is_stopped() {
+            if is_updated || left.is_zero() || self.is_stopped() || self.node.is_out_of_service() {
                 return is_updated;
             }
             self.wait_for_change(changes, left);
@@ -269,6 +275,17 @@ impl View {
     /// Returns true if the store has been stopped.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_requested()
+    }
+
+    /// Blocks while this node is out of service. Returns false if the store has been stopped.
+    ///
+    /// The background threads call this before each step, so that such a node behaves like a process that
+    /// hangs. It keeps its keys, and it rejoins under a new generation when it returns.
+    pub fn wait_until_in_service(&self) -> bool {
+        while self.node.is_out_of_service() && !self.is_stopped() {
+            self.rest(SERVICE_CHECK_INTERVAL);
+        }
+        !self.is_stopped()
     }
 
     /// Shuts the node down because the store cannot continue. Only the first error is kept.

@@ -5,7 +5,8 @@
 //! direct link to that node is broken, the watchdog closes the connections to it. Calls that are in progress
 //! then fail immediately, and are retried through another member.
 //!
-//! The watchdog also shuts the node down when its disk has failed.
+//! The watchdog also asks for a health review of nodes that reply slowly, and shuts this node down when its
+//! disk has failed.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,10 @@ use crate::sys::Instant;
 
 /// A call is considered slow when it has had no reply for this long.
 const SLOW_CALL: Duration = Duration::from_millis(200);
+
+/// A call that has had no reply for this long starts a health review of the called node. The review compares
+/// that node with its peers, so this time only decides when it is worth looking.
+const SUSPICIOUS_CALL: Duration = Duration::from_millis(25);
 
 /// The pause between two checks.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -52,6 +57,9 @@ pub(crate) fn watch_calls(view: &View, peers: &Peers, storage: &Storage) {
                 view.node.report_slow(new.key());
                 new.insert(Instant::now());
             }
+        }
+        for peer in peers.slow(SUSPICIOUS_CALL) {
+            view.node.request_review(&peer);
         }
         view.rest(INTERVAL);
     }

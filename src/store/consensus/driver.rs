@@ -322,7 +322,8 @@ impl Consensus {
         let mut guard = self.state.lock();
         // The clock is read under the lock, so the core never sees time go backwards.
         let (state, now) = (&mut *guard, self.agreement.now());
-        if !state.is_enabled {
+        // A node that is out of service falls silent, so that the other members agree to remove it.
+        if !state.is_enabled || self.node.is_out_of_service() {
             return None;
         }
         let core = state.core.as_mut()?;

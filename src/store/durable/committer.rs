@@ -26,6 +26,7 @@ use log::warn;
 use super::engine::{Engine, SyncMode};
 use super::room::{Budget, Need, Room};
 use super::row::Change;
+use super::sync_timer::SyncTimer;
 pub use crate::refusal::IS_FULL;
 use crate::refusal::StoreError;
 use crate::store::placement::Key;
@@ -100,6 +101,8 @@ struct Committer {
     budget: Mutex<Budget>,
     /// The statistics so far. Locked only briefly.
     stats: Mutex<DiskStats>,
+    /// Times the batches. Locked only briefly.
+    timer: Mutex<SyncTimer>,
 }
 
 #[derive(Default)]
@@ -142,6 +145,7 @@ impl Disk {
             waiting: AtomicU64::new(0),
             budget: Mutex::new(Budget::UNLIMITED),
             stats: Mutex::default(),
+            timer: Mutex::default(),
         });
         let running = committer.clone();
         let thread = thread::Builder::new().name("committer".into());
@@ -170,6 +174,20 @@ impl Disk {
             reserve,
             ..*committer.stats.lock()
         })
+    }
+
+    /// Returns how long a write currently waits for the disk, which is zero unless every write is synced. If the
+    /// disk is idle, this also queues a change without effect, so that the next call has a fresh measurement.
+    /// Never blocks for long.
+    pub fn measure_sync_time(&self) -> Duration {
+        let Some(committer) = self.0.as_ref().filter(|disk| disk.sync == SyncMode::Always) else {
+            return Duration::ZERO;
+        };
+        let is_idle = committer.timer.lock().is_outdated() && committer.waiting.load(Relaxed) == 0;
+        if is_idle && !committer.budget.lock().is_full {
+            committer.append(vec![Change::without_effect()], false);
+        }
+        committer.timer.lock().sync_time()
     }
 
     /// Returns the reason why the disk has failed, or `None` if it is working. Never blocks.
@@ -298,6 +316,7 @@ impl Committer {
             let bytes = changes.iter().map(Change::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
             if !changes.is_empty() {
+                self.timer.lock().start(bytes);
                 self.engine.append(changes)?;
                 self.stats.lock().written += bytes;
                 unsynced_since.get_or_insert_with(Instant::now);
@@ -314,6 +333,7 @@ impl Committer {
                 stats.sync_nanos += began.elapsed().as_nanos() as u64;
                 stats.syncs += 1;
             }
+            self.timer.lock().stop();
             let mut queue = self.queue.lock();
             (queue.done, queue.is_over) = (taken.last, is_over);
             drop(queue);

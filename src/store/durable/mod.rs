@@ -13,6 +13,7 @@
 //! * `damage` detects corruption that fjall would ignore.
 //! * [`row`] defines the on-disk encoding of an entry.
 //! * [`committer`] groups many changes into one sync.
+//! * `sync_timer` measures how long those syncs take, for the health checks.
 //!
 //! The `restart` module decides what a node does with its recovered entries. The decisions that the nodes of
 //! a cluster make together are in [rebalance](super::rebalance).
@@ -27,3 +28,4 @@ mod journal;
 mod reclaimer;
 pub mod room;
 pub mod row;
+mod sync_timer;

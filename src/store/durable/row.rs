@@ -81,6 +81,15 @@ impl Change {
         }
     }
 
+    /// Returns a change that makes the disk write something, but alters no row. It removes the empty key at
+    /// point 0, which no row can have, because the empty key hashes to another point.
+    pub fn without_effect() -> Change {
+        Change::remove(Key {
+            point: 0,
+            bytes: b"",
+        })
+    }
+
     /// Returns the key in the form that the table uses.
     pub fn table_key(&self) -> Key<'_> {
         key_of(&self.key).unwrap_or(Key::new(&self.key))

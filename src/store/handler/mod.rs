@@ -20,7 +20,7 @@ use crate::handler::{BaseHandler, LocatorHandler, service_chain};
 use crate::http::Source;
 use crate::location::Location;
 use crate::membership::{Event, EventKind};
-use crate::node::Node;
+use crate::node::{Node, Vitals};
 use crate::plural::counted;
 use crate::rpc::dispatch::FastPath;
 use crate::store::moving::handoff::wait_for_handoff;
@@ -121,6 +121,20 @@ impl LocatorHandler for StoreHandler {
             self.exchange
                 .check_network(peer, replicas, stats.stops_on_split)
         })
+    }
+
+    fn vitals(&self) -> Vitals {
+        Vitals {
+            sync_time: self.storage.disk().measure_sync_time(),
+            is_transferring: self.throttle.is_transferring(),
+        }
+    }
+
+    fn can_spare_member(&self, member: &Location) -> bool {
+        let ring = self.view.node.ring();
+        self.view
+            .routing()
+            .can_spare(member, |other| ring.contains(other))
     }
 
     fn source(&self) -> Arc<dyn Source> {

@@ -86,7 +86,10 @@ impl Source for VisibleStore {
             metrics.add("store_disk_free_bytes", disk.free);
             metrics.add("store_disk_reserve_bytes", disk.reserve);
         }
-        metrics.add("members_out_of_reach", store.view.node.out_of_reach_count());
+        metrics.add(
+            "members_out_of_reach",
+            silent_members(&store.view.node).len(),
+        );
     }
 }
 
@@ -104,7 +107,9 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let recovered = recovered
         .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
     let table = recovered.as_ref().unwrap_or(&store.storage.table);
-    let ages = store.view.node.out_of_reach();
+    let faults = store.view.node.members_out_of_service();
+    let mut ages = store.view.node.out_of_reach();
+    ages.retain(|(member, _)| !faults.contains_key(member));
     let silent_for = ages.iter().map(|(_, age)| *age).max();
     wire::NodeStats {
         keys: Some(table.keys() as i64),
@@ -112,7 +117,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         bytes: Some(table.bytes() as i64),
         replicas: routing.replicas().map(|replicas| replicas as i32),
         phase: Some(phase.into()),
-        serving: Some(routing.is_serving()),
+        serving: Some(routing.is_serving() && !store.view.node.is_out_of_service()),
         keys_received: Some(store.puller.received.load(Relaxed) as i64),
         placement_id: Some(routing.current().id() as i64),
         server: Some(store.view.node.endpoint().server().stats()),
@@ -123,6 +128,14 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         is_stopped: Some(!store.view.has_quorum()),
         stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
         full_disk: store.storage.disk().full().map(String::from),
+        out_of_service: Some(
+            faults
+                .into_iter()
+                .map(|(member, fault)| (member.to_string(), fault))
+                .collect(),
+        ),
+        fault: store.view.node.fault(),
+        stalled_by: Some(store.peers.stalling().iter().map(Into::into).collect()),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(
             routing
@@ -146,9 +159,16 @@ fn primary_keys(store: &Store) -> usize {
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
     let all = [
-        store.view.out_of_reach(),
+        silent_members(&store.view.node),
         store.view.agreement.awaited(),
         awaited,
     ];
     all.into_iter().flatten().collect()
+}
+
+/// Returns the down members that may still be serving. A member that is out of service is known not to be.
+fn silent_members(node: &Node) -> Vec<Location> {
+    let faults = node.members_out_of_service();
+    let down = node.out_of_reach().into_iter().map(|(member, _)| member);
+    down.filter(|member| !faults.contains_key(member)).collect()
 }

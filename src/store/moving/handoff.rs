@@ -58,6 +58,11 @@ pub(crate) fn wait_for_handoff(
     members: &Members,
     source: &PageSource,
 ) {
+    if view.node.is_out_of_service() {
+        return info!(
+            "skipping the handoff, because the cluster has already continued without this node"
+        );
+    }
     source.sent.store(0, Relaxed);
     let routing = view.routing().clone();
     let was_alone = routing.placements()[0].members().eq([routing.me()]);

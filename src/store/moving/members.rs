@@ -46,6 +46,10 @@ impl Members {
     pub fn update_rebalance(&self) {
         // The revision is read before the members, so that a change in between is picked up by the next call.
         let revision = self.view.node.revision();
+        // A node that is out of service is not on its own ring. The rebalance would take it for a leaving node.
+        if self.view.node.is_out_of_service() {
+            return;
+        }
         if self.view.routing().stops_on_split() {
             // A process behind a firewall must not be mistaken for a process that has exited.
             self.view.node.require_proof();

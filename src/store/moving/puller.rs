@@ -145,6 +145,7 @@ impl Puller {
                 false
             }
             Ok(page) => {
+                self.throttle.record_page(&page);
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
                 self.restore_matching_buckets(source, pull.cursor.stripe, &page.same);
                 let mut last_receipt = Receipt::default();

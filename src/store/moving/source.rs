@@ -72,6 +72,7 @@ impl PageSource {
         if !self.view.is_current(&routing) || !self.lookup.are_committed(&page.unfinished) {
             return None;
         }
+        self.throttle.record_page(&page);
         self.sent.fetch_add(page.entries.len() as u64, Relaxed);
         Some(wire::Page {
             busy: Some(is_busy),

@@ -62,7 +62,7 @@ impl StatusExchange {
         let mut announced: Option<Announced> = None;
         let mut reported_awaited = Vec::new();
         let mut polled_at = Instant::now();
-        while !self.view.is_stopped() {
+        while self.view.wait_until_in_service() {
             let changes = self.view.changes();
             self.members.update_rebalance();
             let rebalance = self.view.rebalance();

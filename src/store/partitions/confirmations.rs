@@ -80,7 +80,7 @@ impl Confirmations {
 
     /// Runs the thread that asks for confirmations, until the store stops.
     pub fn run(&self) {
-        while !self.view.is_stopped() {
+        while self.view.wait_until_in_service() {
             let changes = self.view.changes();
             if !self.needs_confirmations() {
                 self.view.wait_for_change(changes, IDLE_INTERVAL);

@@ -1,6 +1,7 @@
 //! `PartitionGuard`: refuses the client calls that are unsafe while other members are absent.
 //!
-//! - With `--on-split stop`, the guard refuses every call if this node cannot reach a majority.
+//! - The guard refuses every call while this node is out of service.
+//! - With `--on-split stop`, it refuses every call if this node cannot reach a majority.
 //! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
 //! - It refuses to report a key as missing if all replicas of the key could be among the unreachable members.
 //!   The key may then exist on the other side of a network partition.
@@ -72,10 +73,15 @@ impl PartitionGuard {
     /// members.
     ///
     /// # Errors
-    /// Fails if this node has stopped serving for lack of a quorum, or if too many members are missing to
-    /// restore the cluster from disk.
+    /// Fails if this node is out of service or lacks a quorum, or if too many members are missing to restore
+    /// the cluster from disk.
     pub fn admit_call(&self) -> Result<(), StoreError> {
         self.throttle.record_call();
+        if self.view.node.is_out_of_service() {
+            let fault = self.view.node.fault().unwrap_or_default();
+            let reason = format!("this node is out of service, because {fault}; try another node");
+            return Err(RefusalKind::Unavailable.because(reason));
+        }
         // The two quorum checks only spare the client a wait that would end in a refusal. Safety does not
         // depend on them, because each read and write checks `View::is_current` itself.
         let uses_consensus = self.view.routing().is_agreed();

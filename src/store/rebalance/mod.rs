@@ -79,6 +79,7 @@ mod restore;
 mod routing;
 mod saved;
 pub mod sequence;
+mod spare;
 mod state;
 mod state_machine;
 mod status;

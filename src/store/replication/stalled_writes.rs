@@ -23,7 +23,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Resends stalled writes and completes (replays) the writes of dead primaries, until the store stops.
 pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator: &Coordinator) {
     let mut executions: Vec<Execution> = Vec::new();
-    while !view.is_stopped() {
+    while view.wait_until_in_service() {
         // The counter is read before looking for work. If a write stalls after that, the counter changes
         // and the wait below returns at once.
         let changes = view.changes();

@@ -123,8 +123,8 @@ impl StoreStatus {
         Ok(declared.into_iter().filter(|declared| *declared).count())
     }
 
-    /// Returns true if all store nodes are serving and have finished rebalancing. A key then survives the
-    /// simultaneous failure of all but one of its replicas.
+    /// Returns true if all store nodes are serving, have finished rebalancing, and hold up no writes. A key then
+    /// survives the simultaneous failure of all but one of its replicas.
     pub fn is_settled(&self) -> bool {
         self.store_nodes().all(NodeStatus::is_settled)
     }
@@ -164,6 +164,25 @@ impl StoreStatus {
     /// Returns the members that the other nodes are waiting for while the whole cluster restarts from disk.
     pub fn missing(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.missing);
+        self.nodes.iter().flat_map(names).collect()
+    }
+
+    /// Returns the members that are out of service because their peers cannot use them. Each comes with a
+    /// description of its fault.
+    pub fn out_of_service(&self) -> BTreeMap<String, String> {
+        let reported = self
+            .stats()
+            .filter_map(|stats| stats.out_of_service.as_ref());
+        let is_down = |member: &String| self.down.iter().any(|down| down.name() == member);
+        let faults = reported.flatten().filter(|(member, _)| is_down(member));
+        faults
+            .map(|(member, fault)| (member.clone(), printable(fault)))
+            .collect()
+    }
+
+    /// Returns the members that are currently holding up the writes of other nodes.
+    pub fn stalling(&self) -> BTreeSet<String> {
+        let names = |node: &NodeStatus| node.names(|stats| &stats.stalled_by);
         self.nodes.iter().flat_map(names).collect()
     }
 
@@ -256,12 +275,23 @@ impl NodeStatus {
             .filter(|why| !why.is_empty())
     }
 
-    /// Returns true if the node serves clients and has finished its last rebalance.
+    /// Returns the fault of a node that stays in service because the cluster needs it.
+    fn fault(&self) -> Option<String> {
+        self.stats.as_ref()?.fault.as_deref().map(printable)
+    }
+
+    /// Returns true if the node serves clients without a problem, and has finished its last rebalance.
     fn is_settled(&self) -> bool {
         let is_settled =
             |stats: &NodeStats| stats.serving == Some(true) && stats.phase == Some(Phase::SETTLED);
-        self.stats.as_ref().is_some_and(is_settled)
+        let is_stalled = !self.names(|stats| &stats.stalled_by).is_empty();
+        self.stats.as_ref().is_some_and(is_settled) && self.fault().is_none() && !is_stalled
     }
+}
+
+/// Replaces the control characters in text from another process, which is going to be printed to a terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
 }
 
 /// Fetches the ring as `peer` sees it.

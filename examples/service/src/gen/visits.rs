@@ -183,6 +183,15 @@ impl <H: VisitsSyncHandler> VisitsSyncProcessor<H> {
   fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_examine(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_health_examine(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_health_verdict(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_health_verdict(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_ping(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TBaseProcessFunctions::process_ping(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -324,6 +333,15 @@ impl <H: VisitsSyncHandler> TProcessor for VisitsSyncProcessor<H> {
       },
       "network_time" => {
         self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_probe" => {
+        self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_examine" => {
+        self.process_health_examine(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "health_verdict" => {
+        self.process_health_verdict(message_ident.sequence_number, i_prot, o_prot)
       },
       "ping" => {
         self.process_ping(message_ident.sequence_number, i_prot, o_prot)

@@ -28,9 +28,12 @@ impl StoreStatus {
     /// Returns a table with one row per node. It is followed by the cluster name, any notes about individual
     /// nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
+        let out_of_service = self.out_of_service();
         let down = self.down.iter().map(|location| {
+            let is_out = out_of_service.contains_key(location.name());
+            let state = if is_out { "out of service" } else { "down" };
             let mut cells = ["-"; 10].map(str::to_owned);
-            [cells[0], cells[1]] = [location.to_string(), "down".to_owned()];
+            [cells[0], cells[1]] = [location.to_string(), state.to_owned()];
             cells[9].clear();
             cells
         });
@@ -40,7 +43,11 @@ impl StoreStatus {
             .map(|network| format!("network {network}\n"))
             .collect();
         let special: String = self.nodes.iter().map(NodeStatus::special).collect();
-        table + &network + &special + &self.verdict() + "\n"
+        let faults = out_of_service.iter();
+        let faults: String = faults
+            .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
+            .collect();
+        table + &network + &special + &faults + &self.verdict() + "\n"
     }
 
     /// Returns the status as a JSON object. Placement ids are hexadecimal strings, because some JSON parsers lose
@@ -59,6 +66,7 @@ impl StoreStatus {
             "zones": self.zones_of_each(),
             "keys_per_second": self.keys_per_second,
             "down": self.down.iter().map(Location::name).collect::<Vec<_>>(),
+            "out_of_service": self.out_of_service(),
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }
@@ -84,6 +92,20 @@ impl StoreStatus {
         if let full @ [_, ..] = &self.full_disks()[..] {
             return format!("disk full at {}: writes are refused", full.join(", "));
         }
+        if let Some((node, fault)) = self
+            .nodes
+            .iter()
+            .find_map(|node| Some((node, node.fault()?)))
+        {
+            return format!(
+                "degraded: {} is faulty but cannot be spared: {fault}",
+                node.location
+            );
+        }
+        let stalling = Vec::from_iter(self.stalling());
+        if !stalling.is_empty() {
+            return format!("degraded: writes are waiting for {}", stalling.join(", "));
+        }
         if !self.is_settled() {
             let expected = self.expected_copies();
             let copies = self.copies().min(expected);
@@ -94,12 +116,16 @@ impl StoreStatus {
             return format!("rebalancing: {copies} of {expected}, {rate:.0}/s");
         }
         let (copies, wanted) = (self.copies_of_each(), self.replicas());
-        match copies {
+        let settled = match copies {
             _ if copies == wanted => {
                 format!("settled, {}", counted(wanted, "copy")) + &self.spread()
             }
             1 => format!("settled, but 1 of {wanted} copies: a node failure would lose keys"),
             _ => format!("settled, but {copies} of {wanted} copies") + &self.spread(),
+        };
+        match Vec::from_iter(self.out_of_service().into_keys()).as_slice() {
+            [] => settled,
+            members => format!("{settled}; out of service: {}", members.join(", ")),
         }
     }
 
@@ -179,6 +205,8 @@ impl NodeStatus {
             "missing": self.names(|stats| &stats.missing),
             "out_of_reach": self.names(|stats| &stats.silent),
             "full_disk": self.full_disk(),
+            "fault": self.fault(),
+            "stalled_by": self.names(|stats| &stats.stalled_by),
             "cut_links": self.names(|stats| &stats.cut_links),
             "superseded": self.stat(|stats| stats.superseded),
             "server": self.server().map(server_json),
@@ -362,6 +390,44 @@ mod tests {
             status.verdict(),
             split.to_owned() + "; this side refuses reads and writes"
         );
+    }
+
+    #[test]
+    fn a_faulty_member_is_named_and_a_store_that_cannot_write_is_not_settled() {
+        let mut status = status(vec![
+            node(1, Phase::SETTLED, 200),
+            node(2, Phase::SETTLED, 200),
+        ]);
+        let fault = (
+            "10.0.0.9:9".to_owned(),
+            "it accepts no connections".to_owned(),
+        );
+        status.nodes[0].stats.as_mut().unwrap().out_of_service = Some([fault].into());
+        assert_eq!(
+            status.verdict(),
+            "settled, 2 copies; out of service: 10.0.0.9:9"
+        );
+        assert!(
+            status
+                .table()
+                .contains("10.0.0.9:9 is out of service: it accepts no connections\n")
+        );
+
+        let second = (&status.nodes[1].location).into();
+        status.nodes[0].stats.as_mut().unwrap().stalled_by = Some(vec![second]);
+        assert_eq!(
+            status.verdict(),
+            "degraded: writes are waiting for 10.0.0.1:2"
+        );
+        assert!(!status.is_settled());
+
+        status.nodes[0].stats.as_mut().unwrap().stalled_by = None;
+        status.nodes[1].stats.as_mut().unwrap().fault = Some("it is slow".into());
+        assert_eq!(
+            status.verdict(),
+            "degraded: 10.0.0.1:2 is faulty but cannot be spared: it is slow"
+        );
+        assert!(!status.is_settled());
     }
 
     #[test]

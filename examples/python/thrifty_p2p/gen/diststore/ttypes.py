@@ -514,6 +514,9 @@ class NodeStats(TBase):
      - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
      - program: The version of the node's software.
      - missing: The members that the node is waiting for while the whole cluster restarts from disk.
+     - out_of_service: The members that are out of service, as ADDRESS:PORT, each with a description of its fault.
+     - fault: A fault that its peers have found in this node. The node stays in service if it is needed.
+     - stalled_by: The members that are currently holding up this node's writes.
      - full_disk: If the node's disk is full, the reason with which it refuses writes.
 
     """
@@ -536,11 +539,14 @@ class NodeStats(TBase):
         'stops_on_split',
         'program',
         'missing',
+        'out_of_service',
+        'fault',
+        'stalled_by',
         'full_disk',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, out_of_service=None, fault=None, stalled_by=None, full_disk=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -558,6 +564,9 @@ class NodeStats(TBase):
         self.stops_on_split = stops_on_split
         self.program = program
         self.missing = missing
+        self.out_of_service = out_of_service
+        self.fault = fault
+        self.stalled_by = stalled_by
         self.full_disk = full_disk
 
 
@@ -1330,9 +1339,9 @@ NodeStats.thrift_spec = (
     (15, TType.BOOL, 'stops_on_split', None, None, ),  # 15
     (16, TType.STRING, 'program', 'UTF8', None, ),  # 16
     (17, TType.LIST, 'missing', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 17
-    None,  # 18
-    None,  # 19
-    None,  # 20
+    (18, TType.MAP, 'out_of_service', (TType.STRING, 'UTF8', TType.STRING, 'UTF8', False), None, ),  # 18
+    (19, TType.STRING, 'fault', 'UTF8', None, ),  # 19
+    (20, TType.LIST, 'stalled_by', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 20
     None,  # 21
     None,  # 22
     None,  # 23

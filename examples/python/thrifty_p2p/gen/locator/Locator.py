@@ -136,6 +136,44 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
         """
         pass
 
+    def health_probe(self, padding):
+        """
+        Measures the node. The padding shows whether large messages get through in both directions.
+
+        Parameters:
+         - padding
+
+        """
+        pass
+
+    def health_examine(self, network, location, admitted_fault):
+        """
+        Probes the member at `location` and some of its peers for about two seconds, and compares
+        them. `network` is the caller's cluster name. If `admitted_fault` is not empty, the member has
+        reported that fault itself, and the node only says whether it can be spared. Fails if
+        `location` is not a member.
+
+        Parameters:
+         - network
+         - location
+         - admitted_fault
+
+        """
+        pass
+
+    def health_verdict(self, generation, fault, can_be_spared):
+        """
+        Tells the process of this `generation` that most of its examiners have found a fault in it. If
+        `can_be_spared` is true, the process takes itself out of service.
+
+        Parameters:
+         - generation
+         - fault
+         - can_be_spared
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -496,6 +534,118 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
             return result.success
         raise TApplicationException(TApplicationException.MISSING_RESULT, "network_time failed: unknown result")
 
+    def health_probe(self, padding):
+        """
+        Measures the node. The padding shows whether large messages get through in both directions.
+
+        Parameters:
+         - padding
+
+        """
+        self.send_health_probe(padding)
+        return self.recv_health_probe()
+
+    def send_health_probe(self, padding):
+        self._oprot.writeMessageBegin('health_probe', TMessageType.CALL, self._seqid)
+        args = health_probe_args()
+        args.padding = padding
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_health_probe(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = health_probe_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "health_probe failed: unknown result")
+
+    def health_examine(self, network, location, admitted_fault):
+        """
+        Probes the member at `location` and some of its peers for about two seconds, and compares
+        them. `network` is the caller's cluster name. If `admitted_fault` is not empty, the member has
+        reported that fault itself, and the node only says whether it can be spared. Fails if
+        `location` is not a member.
+
+        Parameters:
+         - network
+         - location
+         - admitted_fault
+
+        """
+        self.send_health_examine(network, location, admitted_fault)
+        return self.recv_health_examine()
+
+    def send_health_examine(self, network, location, admitted_fault):
+        self._oprot.writeMessageBegin('health_examine', TMessageType.CALL, self._seqid)
+        args = health_examine_args()
+        args.network = network
+        args.location = location
+        args.admitted_fault = admitted_fault
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_health_examine(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = health_examine_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "health_examine failed: unknown result")
+
+    def health_verdict(self, generation, fault, can_be_spared):
+        """
+        Tells the process of this `generation` that most of its examiners have found a fault in it. If
+        `can_be_spared` is true, the process takes itself out of service.
+
+        Parameters:
+         - generation
+         - fault
+         - can_be_spared
+
+        """
+        self.send_health_verdict(generation, fault, can_be_spared)
+        self.recv_health_verdict()
+
+    def send_health_verdict(self, generation, fault, can_be_spared):
+        self._oprot.writeMessageBegin('health_verdict', TMessageType.CALL, self._seqid)
+        args = health_verdict_args()
+        args.generation = generation
+        args.fault = fault
+        args.can_be_spared = can_be_spared
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_health_verdict(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = health_verdict_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
 
 class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -512,6 +662,9 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
         self._processMap["declare_gone"] = Processor.process_declare_gone
         self._processMap["events"] = Processor.process_events
         self._processMap["network_time"] = Processor.process_network_time
+        self._processMap["health_probe"] = Processor.process_health_probe
+        self._processMap["health_examine"] = Processor.process_health_examine
+        self._processMap["health_verdict"] = Processor.process_health_verdict
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -770,6 +923,75 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("network_time", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_health_probe(self, seqid, iprot, oprot):
+        args = health_probe_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = health_probe_result()
+        try:
+            result.success = self._handler.health_probe(args.padding)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("health_probe", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_health_examine(self, seqid, iprot, oprot):
+        args = health_examine_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = health_examine_result()
+        try:
+            result.success = self._handler.health_examine(args.network, args.location, args.admitted_fault)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("health_examine", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_health_verdict(self, seqid, iprot, oprot):
+        args = health_verdict_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = health_verdict_result()
+        try:
+            self._handler.health_verdict(args.generation, args.fault, args.can_be_spared)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("health_verdict", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -1185,6 +1407,135 @@ class network_time_result(TBase):
 all_structs.append(network_time_result)
 network_time_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [NetworkTime, None], None, ),  # 0
+)
+
+
+class health_probe_args(TBase):
+    """
+    Attributes:
+     - padding
+
+    """
+
+    __slots__ = (
+        'padding',
+    )
+
+
+    def __init__(self, padding=None,):
+        self.padding = padding
+all_structs.append(health_probe_args)
+health_probe_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'padding', 'BINARY', None, ),  # 1
+)
+
+
+class health_probe_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(health_probe_result)
+health_probe_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [HealthProbeReply, None], None, ),  # 0
+)
+
+
+class health_examine_args(TBase):
+    """
+    Attributes:
+     - network
+     - location
+     - admitted_fault
+
+    """
+
+    __slots__ = (
+        'network',
+        'location',
+        'admitted_fault',
+    )
+
+
+    def __init__(self, network=None, location=None, admitted_fault=None,):
+        self.network = network
+        self.location = location
+        self.admitted_fault = admitted_fault
+all_structs.append(health_examine_args)
+health_examine_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'network', 'UTF8', None, ),  # 1
+    (2, TType.STRUCT, 'location', [Location, None], None, ),  # 2
+    (3, TType.STRING, 'admitted_fault', 'UTF8', None, ),  # 3
+)
+
+
+class health_examine_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(health_examine_result)
+health_examine_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [HealthFinding, None], None, ),  # 0
+)
+
+
+class health_verdict_args(TBase):
+    """
+    Attributes:
+     - generation
+     - fault
+     - can_be_spared
+
+    """
+
+    __slots__ = (
+        'generation',
+        'fault',
+        'can_be_spared',
+    )
+
+
+    def __init__(self, generation=None, fault=None, can_be_spared=None,):
+        self.generation = generation
+        self.fault = fault
+        self.can_be_spared = can_be_spared
+all_structs.append(health_verdict_args)
+health_verdict_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'generation', None, None, ),  # 1
+    (2, TType.STRING, 'fault', 'UTF8', None, ),  # 2
+    (3, TType.BOOL, 'can_be_spared', None, None, ),  # 3
+)
+
+
+class health_verdict_result(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(health_verdict_result)
+health_verdict_result.thrift_spec = (
 )
 fix_spec(all_structs)
 del all_structs

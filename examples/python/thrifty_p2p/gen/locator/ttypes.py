@@ -144,6 +144,8 @@ class Member(TBase):
     A receiver that did not have the record yet deletes it at the same time.
      - has_ended: True if the member is DOWN and its process is known to have exited. Otherwise a DOWN member
     may still be running.
+     - fault: Set if the member is DOWN because it has taken itself out of service. It describes what its
+    peers found wrong with it. Such a member has stopped serving, but keeps gossiping.
 
     """
 
@@ -155,10 +157,11 @@ class Member(TBase):
         'tags',
         'forget_in',
         'has_ended',
+        'fault',
     )
 
 
-    def __init__(self, location=None, incarnation=None, status=None, generation=None, tags=None, forget_in=None, has_ended=None,):
+    def __init__(self, location=None, incarnation=None, status=None, generation=None, tags=None, forget_in=None, has_ended=None, fault=None,):
         self.location = location
         self.incarnation = incarnation
         self.status = status
@@ -166,6 +169,7 @@ class Member(TBase):
         self.tags = tags
         self.forget_in = forget_in
         self.has_ended = has_ended
+        self.fault = fault
 
 
 class Gossip(TBase):
@@ -184,6 +188,8 @@ class Gossip(TBase):
      - learned: True in a reply if the request changed the member table of the replying node.
      - joins: Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
     through which the sender is trying to join. Other nodes do not join through such a sender.
+     - review: In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
+    member is either the caller or the sender of the reply.
 
     """
 
@@ -195,10 +201,11 @@ class Gossip(TBase):
         'full',
         'learned',
         'joins',
+        'review',
     )
 
 
-    def __init__(self, sender=None, network=None, membership_digest=None, members=None, full=None, learned=None, joins=None,):
+    def __init__(self, sender=None, network=None, membership_digest=None, members=None, full=None, learned=None, joins=None, review=None,):
         self.sender = sender
         self.network = network
         self.membership_digest = membership_digest
@@ -206,6 +213,7 @@ class Gossip(TBase):
         self.full = full
         self.learned = learned
         self.joins = joins
+        self.review = review
 
 
 class Event(TBase):
@@ -298,6 +306,58 @@ class NetworkTime(TBase):
         self.time = time
         self.earliest = earliest
         self.date = date
+
+
+class HealthProbeReply(TBase):
+    """
+    The reply to `health_probe`.
+
+    Attributes:
+     - padding: The padding of the request, cut to at most 12,000 bytes.
+     - sync_micros: How long a write currently waits for the node's disk, in microseconds. It is 0 if writes do
+    not wait for a disk.
+     - is_isolated: True if none of the node's own calls has been answered recently.
+     - is_transferring: True if the node is sending or receiving much data for a rebalance, which may slow it down.
+
+    """
+
+    __slots__ = (
+        'padding',
+        'sync_micros',
+        'is_isolated',
+        'is_transferring',
+    )
+
+
+    def __init__(self, padding=None, sync_micros=None, is_isolated=None, is_transferring=None,):
+        self.padding = padding
+        self.sync_micros = sync_micros
+        self.is_isolated = is_isolated
+        self.is_transferring = is_transferring
+
+
+class HealthFinding(TBase):
+    """
+    The reply to `health_examine`. A member that is not healthy and has no fault could not be judged.
+
+    Attributes:
+     - is_healthy
+     - fault: What is wrong with the member, for example "it accepts no connections".
+     - can_be_spared: True if the member has a fault and the cluster can continue without it.
+
+    """
+
+    __slots__ = (
+        'is_healthy',
+        'fault',
+        'can_be_spared',
+    )
+
+
+    def __init__(self, is_healthy=None, fault=None, can_be_spared=None,):
+        self.is_healthy = is_healthy
+        self.fault = fault
+        self.can_be_spared = can_be_spared
 all_structs.append(Location)
 Location.thrift_spec = (
     None,  # 0
@@ -314,6 +374,7 @@ Member.thrift_spec = (
     (5, TType.MAP, 'tags', (TType.STRING, 'UTF8', TType.STRING, 'UTF8', False), None, ),  # 5
     (6, TType.I64, 'forget_in', None, None, ),  # 6
     (7, TType.BOOL, 'has_ended', None, None, ),  # 7
+    (8, TType.STRING, 'fault', 'UTF8', None, ),  # 8
 )
 all_structs.append(Gossip)
 Gossip.thrift_spec = (
@@ -325,6 +386,7 @@ Gossip.thrift_spec = (
     (5, TType.BOOL, 'full', None, None, ),  # 5
     (6, TType.BOOL, 'learned', None, None, ),  # 6
     (7, TType.STRUCT, 'joins', [Location, None], None, ),  # 7
+    (8, TType.STRUCT, 'review', [Location, None], None, ),  # 8
 )
 all_structs.append(Event)
 Event.thrift_spec = (
@@ -352,6 +414,21 @@ NetworkTime.thrift_spec = (
     (3, TType.I64, 'time', None, None, ),  # 3
     (4, TType.I64, 'earliest', None, None, ),  # 4
     (5, TType.I64, 'date', None, None, ),  # 5
+)
+all_structs.append(HealthProbeReply)
+HealthProbeReply.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'padding', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'sync_micros', None, None, ),  # 2
+    (3, TType.BOOL, 'is_isolated', None, None, ),  # 3
+    (4, TType.BOOL, 'is_transferring', None, None, ),  # 4
+)
+all_structs.append(HealthFinding)
+HealthFinding.thrift_spec = (
+    None,  # 0
+    (1, TType.BOOL, 'is_healthy', None, None, ),  # 1
+    (2, TType.STRING, 'fault', 'UTF8', None, ),  # 2
+    (3, TType.BOOL, 'can_be_spared', None, None, ),  # 3
 )
 fix_spec(all_structs)
 del all_structs

@@ -1,0 +1,83 @@
+//! The check that a joining node can be called back by the members of its cluster.
+//!
+//! A node behind a firewall, or with a wrong `--advertise`, can call its peers but cannot be called. If it
+//! became a member, every write of its keys would wait for it. The check runs before the node sends its record
+//! to anyone, so a node that fails it is never on any ring.
+
+use std::time::Duration;
+
+use log::info;
+
+use super::Node;
+use super::calls::CHECK_TIMEOUT;
+use crate::error::Error;
+use crate::location::Location;
+use crate::locator::TLocatorSyncClient;
+use crate::parallel::parallel_map;
+use crate::sys::Instant;
+
+/// How long the check is repeated. The host may be overloaded, or its name may only just have been registered.
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The pause between two attempts.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// The number of members that are asked besides the peer. One caller is enough, because the members relay
+/// calls around a single broken link.
+const OTHER_CALLERS: usize = 2;
+
+impl Node {
+    /// Checks that `peer` or another member of its cluster can connect to this node. Blocks for about ten
+    /// seconds at most.
+    ///
+    /// # Errors
+    /// Fails if the members keep reporting that they cannot connect.
+    pub(super) fn check_callback(&self, peer: &Location) -> Result<(), Error> {
+        if !self.fails_to_call_back(peer) {
+            return Ok(());
+        }
+        let me = self.location();
+        info!("waiting until the members can connect to this node at {me}");
+        let members = self
+            .state_of(peer)
+            .map(|gossip| gossip.members)
+            .unwrap_or_default();
+        let others = members
+            .into_iter()
+            .filter(|member| member.status.is_live() && !member.is_legacy());
+        let others = others
+            .map(|member| member.location)
+            .filter(|other| other != peer && other != me);
+        let others: Vec<Location> = others.take(OTHER_CALLERS).collect();
+
+        let deadline = Instant::now() + CALLBACK_TIMEOUT;
+        while Instant::now() < deadline {
+            if self.endpoint().shutdown().wait_for(RETRY) {
+                break;
+            }
+            let called = parallel_map(&others, OTHER_CALLERS, |other| self.ask_to_call_back(other));
+            if called.contains(&Some(true)) || !self.fails_to_call_back(peer) {
+                return Ok(());
+            }
+        }
+        Err(Error::NoPeer(format!(
+            "{peer} cannot connect to this node at {me}, so this node has not joined: open TCP port {} at \
+             {} for the other members, or use --advertise to name an address that they can reach",
+            me.port(),
+            me.address()
+        )))
+    }
+
+    /// Returns true if `member` reports that it cannot reach this node. A legacy node cannot be asked, and a
+    /// peer that has stopped answering fails the join later, with a more fitting error.
+    fn fails_to_call_back(&self, member: &Location) -> bool {
+        self.ask_to_call_back(member) == Some(false)
+    }
+
+    /// Asks `member` to call this node. Returns whether it succeeded, or `None` if the member did not say.
+    fn ask_to_call_back(&self, member: &Location) -> Option<bool> {
+        let me = self.location();
+        self.call(CHECK_TIMEOUT, member, |client| client.ping_req(me.into()))
+            .ok()
+    }
+}

@@ -1,0 +1,325 @@
+//! Decides from probes whether a member is faulty, by comparing it with its peers.
+//!
+//! This module does no I/O and reads no clock.
+
+use std::fmt;
+use std::time::Duration;
+
+/// A member is faulty only if it is this many times slower than the slowest of the peers that were probed
+/// with it. When all disks are slow, or the whole host is overloaded, nobody stands out.
+const SLOWDOWN: u32 = 4;
+
+/// How long each step of a probe may take. A probe that fails counts as having taken this long.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The slowness that never counts against a member, however fast its peers are.
+#[derive(Debug, Clone, Copy)]
+struct Tolerance {
+    delay: Duration,
+    sync_time: Duration,
+}
+
+impl Tolerance {
+    /// The noise of a busy scheduler and of a healthy disk.
+    const NOISE: Tolerance = Tolerance::of_millis(100, 25);
+
+    /// A member must do better to return than to stay. Otherwise one that is near the limit would come and go.
+    const PROBATION: Tolerance = Tolerance::of_millis(50, 15);
+
+    /// A rebalance may saturate the link and the disk of a member while its peers are idle. Taking that member
+    /// out would only start another rebalance.
+    const TRANSFER: Tolerance = Tolerance::of_millis(900, 900);
+
+    const fn of_millis(delay: u64, sync_time: u64) -> Tolerance {
+        Tolerance {
+            delay: Duration::from_millis(delay),
+            sync_time: Duration::from_millis(sync_time),
+        }
+    }
+}
+
+/// Whether the examined member is currently serving.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    InService,
+    OnProbation,
+}
+
+/// The result of one probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sample {
+    Answered(Answer),
+    /// No connection could be opened.
+    NoConnection,
+    /// A connection was opened, but a small call was not answered in time.
+    NoReply,
+    /// A small call was answered, but a large call was not.
+    NoLargeReply,
+    /// The probe says nothing about the member, which may run an older version.
+    Unknown,
+}
+
+/// What a successful probe has measured.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Answer {
+    /// How long the probe took, not counting the time that the distance to the member explains.
+    pub delay: Duration,
+    /// How long a write currently waits for the member's disk.
+    pub sync_time: Duration,
+    /// True if none of the member's own calls has been answered recently.
+    pub is_isolated: bool,
+    /// True if the member is moving much data for a rebalance.
+    pub is_transferring: bool,
+}
+
+/// What makes a member unusable for its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    AcceptsNoConnections,
+    OpensNoConnections,
+    LosesLargeMessages,
+    Unresponsive,
+    SlowReplies { own: Duration, others: Duration },
+    SlowDisk { own: Duration, others: Duration },
+}
+
+/// The result of comparing a member with its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Diagnosis {
+    Healthy,
+    Faulty(Fault),
+    /// There is no basis for a comparison.
+    Inconclusive,
+}
+
+impl Sample {
+    /// Returns true if this sample is so good that the member cannot be faulty, whatever its peers do.
+    pub fn is_flawless(self) -> bool {
+        let (answer, noise) = (self.measured(), Tolerance::NOISE);
+        answer.delay <= noise.delay && answer.sync_time <= noise.sync_time && !answer.is_isolated
+    }
+
+    /// Returns the measurements. A failed probe has only a delay, which is the longest possible.
+    fn measured(self) -> Answer {
+        match self {
+            Sample::Answered(answer) => Answer {
+                delay: answer.delay.min(PROBE_TIMEOUT),
+                ..answer
+            },
+            Sample::NoConnection | Sample::NoReply | Sample::NoLargeReply => Answer {
+                delay: PROBE_TIMEOUT,
+                ..Answer::default()
+            },
+            Sample::Unknown => Answer::default(),
+        }
+    }
+}
+
+/// The typical behaviour of one member during an examination. Medians ignore a single hiccup.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Summary {
+    /// The sample with the median delay.
+    typical: Sample,
+    sync_time: Duration,
+    is_isolated: bool,
+    is_transferring: bool,
+}
+
+impl Summary {
+    /// Summarizes the samples of one member. Returns `None` if none of them says anything about it.
+    pub fn of(mut samples: Vec<Sample>) -> Option<Summary> {
+        samples.retain(|sample| *sample != Sample::Unknown);
+        let middle = samples.len() / 2;
+        samples.sort_by_key(|sample| sample.measured().sync_time);
+        let sync_time = samples.get(middle)?.measured().sync_time;
+        samples.sort_by_key(|sample| sample.measured().delay);
+        let isolated = samples
+            .iter()
+            .filter(|sample| sample.measured().is_isolated);
+        Some(Summary {
+            typical: samples[middle],
+            sync_time,
+            is_isolated: isolated.count() > middle,
+            is_transferring: samples
+                .iter()
+                .any(|sample| sample.measured().is_transferring),
+        })
+    }
+}
+
+/// Compares a `member` with the `examiner` itself and with some other `peers`, all probed at the same time.
+pub(super) fn diagnose(
+    member: Summary,
+    examiner: Option<Summary>,
+    peers: &[Summary],
+    standing: Standing,
+) -> Diagnosis {
+    // A peer that has just died is no yardstick. But if the examiner can connect to none of the peers, the
+    // fault is probably its own.
+    let is_reachable = |peer: &Summary| peer.typical != Sample::NoConnection;
+    let mut baseline: Vec<Summary> = peers.iter().copied().filter(is_reachable).collect();
+    if baseline.is_empty() && !peers.is_empty() {
+        return Diagnosis::Inconclusive;
+    }
+    baseline.extend(examiner.filter(is_reachable));
+    let slowest_reply = baseline
+        .iter()
+        .map(|peer| peer.typical.measured().delay)
+        .max();
+    let slowest_sync = baseline.iter().map(|peer| peer.sync_time).max();
+    let (Some(slowest_reply), Some(slowest_sync)) = (slowest_reply, slowest_sync) else {
+        return Diagnosis::Inconclusive;
+    };
+
+    let tolerance = match standing {
+        Standing::OnProbation => Tolerance::PROBATION,
+        Standing::InService if member.is_transferring => Tolerance::TRANSFER,
+        Standing::InService => Tolerance::NOISE,
+    };
+    let stands_out = |own: Duration, others: Duration, tolerated: Duration| {
+        own > tolerated.max(others * SLOWDOWN)
+    };
+    if stands_out(
+        member.typical.measured().delay,
+        slowest_reply,
+        tolerance.delay,
+    ) {
+        return Diagnosis::Faulty(match member.typical {
+            Sample::NoConnection => Fault::AcceptsNoConnections,
+            Sample::NoLargeReply => Fault::LosesLargeMessages,
+            Sample::NoReply | Sample::Unknown => Fault::Unresponsive,
+            Sample::Answered(answer) => Fault::SlowReplies {
+                own: answer.delay,
+                others: slowest_reply,
+            },
+        });
+    }
+    // A member that did not answer has not shown that its disk works, even if its peers are slow too.
+    if !matches!(member.typical, Sample::Answered(_)) {
+        return Diagnosis::Inconclusive;
+    }
+    if stands_out(member.sync_time, slowest_sync, tolerance.sync_time) {
+        return Diagnosis::Faulty(Fault::SlowDisk {
+            own: member.sync_time,
+            others: slowest_sync,
+        });
+    }
+    if member.is_isolated && !baseline.iter().any(|peer| peer.is_isolated) {
+        return Diagnosis::Faulty(Fault::OpensNoConnections);
+    }
+    Diagnosis::Healthy
+}
+
+/// Writes a clause about the member, which operators see in the log and in `storestatus`.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Fault::AcceptsNoConnections => write!(f, "it accepts no connections"),
+            Fault::OpensNoConnections => write!(f, "it cannot open connections to other members"),
+            Fault::LosesLargeMessages => write!(f, "it answers small messages but not large ones"),
+            Fault::Unresponsive => write!(f, "it does not reply within {}", rounded(PROBE_TIMEOUT)),
+            Fault::SlowReplies { own, others } => {
+                let (own, others) = (rounded(own), rounded(others));
+                write!(f, "its replies take {own}, the others' {others}")
+            }
+            Fault::SlowDisk { own, others } => {
+                let (own, others) = (rounded(own), rounded(others));
+                write!(f, "its disk syncs take {own}, the others' {others}")
+            }
+        }
+    }
+}
+
+fn rounded(time: Duration) -> String {
+    if time < Duration::from_secs(1) {
+        format!("{} ms", time.as_micros().div_ceil(1_000))
+    } else {
+        format!("{:.1} s", time.as_secs_f64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answered(delay_ms: u64, sync_ms: u64) -> Sample {
+        Sample::Answered(Answer {
+            delay: Duration::from_millis(delay_ms),
+            sync_time: Duration::from_millis(sync_ms),
+            ..Answer::default()
+        })
+    }
+
+    /// Diagnoses the first member. The second one is the examiner.
+    fn judge(members: &[Sample]) -> String {
+        let summary = |sample: &Sample| Summary::of(vec![*sample; 5]).unwrap();
+        let all: Vec<Summary> = members.iter().map(summary).collect();
+        match diagnose(all[0], Some(all[1]), &all[2..], Standing::InService) {
+            Diagnosis::Faulty(fault) => fault.to_string(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_member_that_is_far_slower_than_all_its_peers_is_faulty() {
+        let good = answered(1, 3);
+        let slow_disk = judge(&[answered(1, 2_000), good, good]);
+        assert_eq!(slow_disk, "its disk syncs take 2.0 s, the others' 3 ms");
+        let starved = judge(&[answered(600, 3), good, good]);
+        assert_eq!(starved, "its replies take 600 ms, the others' 1 ms");
+        let closed = judge(&[Sample::NoConnection, good, good]);
+        assert_eq!(closed, "it accepts no connections");
+    }
+
+    #[test]
+    fn nobody_is_faulty_when_a_peer_is_nearly_as_slow() {
+        let (good, slow) = (answered(1, 3), answered(300, 600));
+        assert_eq!(judge(&[answered(900, 2_000), good, good, slow]), "Healthy");
+        assert_eq!(judge(&[answered(900, 2_000), slow, good, good]), "Healthy");
+        assert_eq!(judge(&[Sample::NoReply, good, slow]), "Inconclusive");
+    }
+
+    #[test]
+    fn noise_does_not_count_however_fast_the_peers_are() {
+        let fast = answered(0, 0);
+        assert_eq!(judge(&[answered(90, 20), fast, fast]), "Healthy");
+        let hiccup = vec![fast, Sample::NoReply, fast, answered(900, 900), fast];
+        let (member, peer) = (Summary::of(hiccup).unwrap(), Summary::of(vec![fast]));
+        assert_eq!(
+            diagnose(member, peer, &[], Standing::InService),
+            Diagnosis::Healthy
+        );
+    }
+
+    #[test]
+    fn a_member_that_moves_keys_may_be_slow_but_must_answer() {
+        let (good, slow) = (answered(1, 3), answered(600, 600).measured());
+        let transferring = Sample::Answered(Answer {
+            is_transferring: true,
+            ..slow
+        });
+        assert_eq!(judge(&[transferring, good, good]), "Healthy");
+        let silent = Summary::of(vec![transferring, Sample::NoReply, Sample::NoReply]).unwrap();
+        let diagnosis = diagnose(silent, Summary::of(vec![good]), &[], Standing::InService);
+        assert_eq!(diagnosis, Diagnosis::Faulty(Fault::Unresponsive));
+    }
+
+    #[test]
+    fn an_examiner_that_reaches_nobody_accuses_nobody() {
+        let (good, dead) = (answered(1, 3), Sample::NoConnection);
+        assert_eq!(judge(&[dead, good, dead, dead]), "Inconclusive");
+        assert_eq!(
+            judge(&[dead, good, dead, good]),
+            "it accepts no connections"
+        );
+    }
+
+    #[test]
+    fn slow_disks_everywhere_do_not_excuse_a_closed_port() {
+        let slow = answered(1, 2_000);
+        assert_eq!(
+            judge(&[Sample::NoConnection, slow, slow]),
+            "it accepts no connections"
+        );
+    }
+}

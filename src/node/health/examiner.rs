@@ -1,0 +1,189 @@
+//! The examiner's side of a health check: it probes a member beside its peers, and casts a vote.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::diagnosis::{Diagnosis, Sample, Standing, Summary, diagnose};
+use super::news::printable_fault;
+use crate::location::Location;
+use crate::locator::HealthFinding;
+use crate::node::Node;
+use crate::parallel::parallel_map;
+use crate::sys::{Condvar, Instant, Mutex, thread, wait_while};
+
+/// The number of members that vote. It bounds the cost of a review in a cluster of any size.
+const PANEL_SIZE: usize = 7;
+
+/// The number of peers with which a member is compared, besides the examiner itself.
+const BASELINE_SIZE: usize = 3;
+
+/// The probes of one examination start at these intervals. They do not wait for each other, so they sample
+/// a member that runs only now and then without bias.
+const PROBES: u32 = 5;
+const PROBE_SPACING: Duration = Duration::from_millis(400);
+
+/// The longest time that an examination takes, even if every step of its last probe nearly times out.
+pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The number of members that a node examines at the same time.
+const MAX_EXAMINATIONS: usize = 3;
+
+/// After agreeing to spare one member, an examiner refuses to spare another for this long. That is enough
+/// for the verdict to be delivered and for the member's DOWN record to arrive.
+const VOTE_TIME: Duration = Duration::from_secs(10);
+
+/// A node's state as an examiner.
+#[derive(Default)]
+pub(super) struct Examiner {
+    /// The examinations in progress, each with a slot for its result. Accusers of the same member share one
+    /// examination, so that the probes do not multiply with the size of the cluster.
+    running: Mutex<BTreeMap<Location, Arc<Mutex<Option<Diagnosis>>>>>,
+    /// Notified when an examination has ended.
+    ended: Condvar,
+    /// The member that this node last agreed to spare, and when it did so.
+    vote: Mutex<Option<(Location, Instant)>>,
+}
+
+impl Examiner {
+    /// Votes for sparing `member`. Returns false if this node has recently voted for another member.
+    fn cast_vote(&self, member: &Location) -> bool {
+        let mut vote = self.vote.lock();
+        if let Some((other, cast_at)) = &*vote
+            && other != member
+            && cast_at.elapsed() < VOTE_TIME
+        {
+            return false;
+        }
+        *vote = Some((member.clone(), Instant::now()));
+        true
+    }
+}
+
+impl Node {
+    /// Returns the members that vote on `member`: the first ones in sorted order, so that all nodes choose
+    /// the same. `member` counts for the size of the panel if it is among them, but does not vote.
+    pub(super) fn panel_for(&self, member: &Location) -> Vec<Location> {
+        let mut panel: Vec<Location> = self.read(|membership| {
+            let live = membership.live().map(|(location, _)| location);
+            let capable = live.filter(|location| !membership.is_legacy(location));
+            capable.take(PANEL_SIZE).cloned().collect()
+        });
+        if let Err(position) = panel.binary_search(member) {
+            panel.insert(position, member.clone());
+        }
+        panel.truncate(PANEL_SIZE);
+        panel
+    }
+
+    /// Examines `member` for an accuser in the cluster named `cluster`, and returns this node's finding.
+    /// `admitted` is a fault that the member has reported itself, or empty. `can_spare` says whether the
+    /// service can do without the member. Blocks for some seconds.
+    ///
+    /// # Errors
+    /// Fails if the accuser belongs to another cluster, or if `member` is not known here.
+    pub(crate) fn answer_examination(
+        &self,
+        cluster: &str,
+        member: &Location,
+        admitted: &str,
+        can_spare: impl FnOnce() -> bool,
+    ) -> thrift::Result<HealthFinding> {
+        // Only members are probed. Otherwise any caller could make this node connect to any address.
+        let is_known = self.read(|it| it.fits_network(cluster) && it.status_of(member).is_some());
+        if !is_known || member == self.location() {
+            return Err(format!("{member} is not another member of this node's cluster").into());
+        }
+        let fault = if admitted.is_empty() {
+            match self.examine(member) {
+                Diagnosis::Healthy => return Ok(HealthFinding::new(true, None, false)),
+                Diagnosis::Inconclusive => None,
+                Diagnosis::Faulty(fault) => Some(fault.to_string()),
+            }
+        } else if self.is_out_of_service() || self.shared.health.reconnections.lock().is_flapping()
+        {
+            // The member does not stand out if this node has the same trouble.
+            None
+        } else {
+            Some(printable_fault(admitted))
+        };
+        let can_be_spared = fault.is_some() && can_spare() && self.agrees_to_spare(member);
+        Ok(HealthFinding::new(false, fault, can_be_spared))
+    }
+
+    /// Examines `member`, or waits for the result if an examination of it is in progress.
+    pub(super) fn examine(&self, member: &Location) -> Diagnosis {
+        let examiner = &self.shared.health.examiner;
+        let mut running = examiner.running.lock();
+        if let Some(result) = running.get(member).cloned() {
+            let deadline = Instant::now() + EXAMINATION_TIMEOUT;
+            wait_while(&examiner.ended, &mut running, deadline, |_| {
+                result.lock().is_none()
+            });
+            return result.lock().unwrap_or(Diagnosis::Inconclusive);
+        }
+        // A node that is faulty itself is no judge of others.
+        if running.len() >= MAX_EXAMINATIONS || self.is_out_of_service() {
+            return Diagnosis::Inconclusive;
+        }
+        let result = running.entry(member.clone()).or_default().clone();
+        drop(running);
+
+        let diagnosis = self.compare_with_peers(member);
+        *result.lock() = Some(diagnosis);
+        examiner.running.lock().remove(member);
+        examiner.ended.notify_all();
+        diagnosis
+    }
+
+    /// Probes `member`, this node and a few peers at the same moments, and compares the results.
+    fn compare_with_peers(&self, member: &Location) -> Diagnosis {
+        let me = self.location();
+        // All examiners pick nearly the same peers. These then bear the same load of probes as the member,
+        // which would otherwise look slower than they are on a narrow link.
+        let mut peers = self.panel_for(member);
+        peers.retain(|peer| peer != member && peer != me);
+        peers.truncate(BASELINE_SIZE);
+
+        let targets = [member, me].into_iter().chain(&peers);
+        let probes: Vec<(&Location, u32)> = targets
+            .flat_map(|target| (0..PROBES).map(move |nth| (target, nth)))
+            .collect();
+        let samples: Vec<(&Location, Sample)> =
+            parallel_map(&probes, probes.len(), |(target, nth)| {
+                thread::sleep(PROBE_SPACING * *nth);
+                (*target, self.probe_health(target))
+            });
+        let summary_of = |wanted: &Location| {
+            let own = samples.iter().filter(|(target, _)| *target == wanted);
+            Summary::of(own.map(|(_, sample)| *sample).collect())
+        };
+
+        let Some(summary) = summary_of(member) else {
+            return Diagnosis::Inconclusive;
+        };
+        let baseline: Vec<Summary> = peers.iter().filter_map(summary_of).collect();
+        diagnose(summary, summary_of(me), &baseline, self.standing_of(member))
+    }
+
+    fn standing_of(&self, member: &Location) -> Standing {
+        if self.read(|membership| membership.faults().contains_key(member)) {
+            Standing::OnProbation
+        } else {
+            Standing::InService
+        }
+    }
+
+    /// Returns true if this node agrees that the cluster continues without the faulty `member`.
+    fn agrees_to_spare(&self, member: &Location) -> bool {
+        if self.standing_of(member) == Standing::OnProbation {
+            return true;
+        }
+        // If half of the members seem faulty, the cause is probably something that they share, such as the load.
+        let (others_in_service, out_of_service) = self.read(|membership| {
+            let others = membership.live().filter(|(other, _)| *other != member);
+            (others.count(), membership.faults().len() + 1)
+        });
+        out_of_service < others_in_service && self.shared.health.examiner.cast_vote(member)
+    }
+}

@@ -1,0 +1,72 @@
+//! Health checks, which take a node out of service when it is running but its peers cannot use it.
+//!
+//! The failure detector of the membership only finds nodes that are silent. A node behind a firewall, with a
+//! slow disk or without enough processor time keeps refuting every suspicion, while each write that needs it
+//! stalls. One mechanism handles all such faults:
+//!
+//! 1. A node whose call to a member is slow or fails becomes that member's **accuser**, and starts a
+//!    **review** (`review`). A node that had to refute a suspicion reviews itself, because it may be the only
+//!    one that can reach the others.
+//! 2. The accuser asks the **examiners**, the first seven members in sorted order, to examine the member.
+//! 3. Each examiner probes the member and a few of its peers at the same time (`probe`), and compares them
+//!    (`diagnosis`). It reports a fault only if the member is far slower than all of these peers. It also
+//!    says whether the cluster can spare the member (`examiner`).
+//! 4. If a majority of the examiners agrees in two rounds, the accuser sends the verdict to the member.
+//! 5. The member stops serving, and only then gossips that it is DOWN, with the fault as the reason (`news`).
+//! 6. The member keeps having itself examined, and returns under a new generation once it has been healthy
+//!    for its **probation** (`probation`).
+//!
+//! A node that keeps losing contact reports that fault itself, and skips the probes of step 3 (`flapping`).
+//!
+//! # Why this is safe
+//!
+//! The verdict is made by peers, but carried out by the member itself. Its own DOWN record is therefore proof
+//! that it has stopped serving, and no timing assumption is needed to continue without it. If the verdict
+//! cannot reach the member in either direction, the member is silent and the failure detector removes it. A
+//! member that returns has a new generation, just like a node that was declared down while it hung.
+//!
+//! An examiner agrees to spare only one member at a time. Two majorities have an examiner in common, so two
+//! members cannot be taken out at the same moment.
+//!
+//! # Older nodes
+//!
+//! A node of version 0.1.0 does not know the methods, so it neither votes nor can be taken out of service.
+//! It treats a member that is out of service like any other member that is down.
+
+mod diagnosis;
+mod examiner;
+mod flapping;
+mod news;
+mod probation;
+mod probe;
+mod review;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+
+use self::examiner::Examiner;
+use self::flapping::Reconnections;
+pub(super) use self::news::HealthNews;
+use self::probation::OwnHealth;
+pub use self::probe::Vitals;
+use self::review::Reviews;
+use crate::location::Location;
+use crate::sys::Mutex;
+
+/// The state of a node's health checks. Each lock is held briefly, and never during a call.
+#[derive(Default)]
+pub(super) struct Health {
+    /// True while this node is out of service. Requests read it without a lock.
+    is_out_of_service: AtomicBool,
+    /// This node's own fault and probation.
+    own: Mutex<OwnHealth>,
+    /// When this node last regained contact with its peers.
+    reconnections: Mutex<Reconnections>,
+    /// The reviews that this node runs as an accuser.
+    reviews: Mutex<Reviews>,
+    /// The examinations that this node runs for accusers, and its vote.
+    examiner: Examiner,
+    /// The members that do not know the health checks, with their generations. They are not asked again,
+    /// because they log each such call as an error.
+    unsupported: Mutex<BTreeMap<Location, i64>>,
+}

@@ -1,0 +1,204 @@
+//! The faulty member's side of a health check: it goes out of service, and returns after a probation.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use log::{Level, warn};
+
+use super::news::printable_fault;
+use super::review::Tally;
+use crate::node::Node;
+use crate::sys::{Instant, thread};
+
+/// How long a member must be healthy before it returns from its first fault.
+const FIRST_PROBATION: Duration = Duration::from_secs(4);
+
+/// Each relapse multiplies the probation by this factor, up to the limit. Some faults show only under load,
+/// and every return of such a member costs a stall and two rebalances.
+const PROBATION_GROWTH: u32 = 4;
+const MAX_PROBATION: Duration = Duration::from_secs(600);
+
+/// After this long in service, a new fault no longer counts as a relapse.
+const RELAPSE_TIME: Duration = Duration::from_secs(1_800);
+
+/// The pause between two examinations of a member that is out of service.
+const EXAMINATION_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a member that could not be spared reports its fault. While the fault lasts and hurts, new
+/// verdicts arrive well within this time.
+const WARNING_TIME: Duration = Duration::from_secs(12);
+
+/// A node's own fault and its history.
+#[derive(Default)]
+pub(super) struct OwnHealth {
+    state: State,
+    /// The length of the last probation, and when it ended.
+    last_probation: Option<(Duration, Instant)>,
+}
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Healthy,
+    /// The node was found faulty at this time, but stays in service because the cluster cannot spare it.
+    Needed {
+        fault: String,
+        found_at: Instant,
+    },
+    OutOfService {
+        fault: String,
+    },
+}
+
+impl OwnHealth {
+    fn fault(&self) -> Option<&String> {
+        match &self.state {
+            State::Needed { fault, found_at } if found_at.elapsed() < WARNING_TIME => Some(fault),
+            State::OutOfService { fault } => Some(fault),
+            State::Healthy | State::Needed { .. } => None,
+        }
+    }
+
+    /// Returns how long the node must be healthy before it returns from a fault that was found just now.
+    fn next_probation(&self) -> Duration {
+        match self.last_probation {
+            Some((length, ended_at)) if ended_at.elapsed() < RELAPSE_TIME => {
+                (length * PROBATION_GROWTH).min(MAX_PROBATION)
+            }
+            _ => FIRST_PROBATION,
+        }
+    }
+}
+
+/// What the examiners say about a member that is out of service.
+enum Condition {
+    Healthy,
+    /// The member is still faulty, but the cluster has lost other members and is worse off without it.
+    Needed,
+    /// The member is still faulty, or nobody can tell.
+    Unfit,
+}
+
+impl Condition {
+    fn of(tally: &Tally) -> Condition {
+        // If the examiners are silent, the member stays out of service. It has missed writes, and must not
+        // serve its stale keys while the others may be running without it.
+        if tally.healthy > tally.faults.len() {
+            Condition::Healthy
+        } else if tally.can_spare == 0 && !tally.faults.is_empty() {
+            Condition::Needed
+        } else {
+            Condition::Unfit
+        }
+    }
+}
+
+impl Node {
+    /// Returns true while this node is out of service because its peers have found it faulty. It is then off
+    /// the ring and owns no keys. Never blocks.
+    pub fn is_out_of_service(&self) -> bool {
+        self.shared.health.is_out_of_service.load(SeqCst)
+    }
+
+    /// Returns the fault that its peers have found in this node, if there is one. The node may still be in
+    /// service, if the cluster cannot do without it.
+    pub fn fault(&self) -> Option<String> {
+        self.shared.health.own.lock().fault().cloned()
+    }
+
+    /// Acts on the examiners' verdict about the process of this `generation`. Does not block.
+    pub(crate) fn accept_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
+        // A verdict may have waited in a socket while this process hung, or may be meant for an earlier one.
+        if generation != self.generation() || self.endpoint().shutdown().is_requested() {
+            return;
+        }
+        let fault = printable_fault(fault);
+        let mut own = self.shared.health.own.lock();
+        if matches!(own.state, State::OutOfService { .. }) {
+            return;
+        }
+        if !can_be_spared {
+            let is_news = own.fault().is_none();
+            let text = format!(
+                "this node is faulty, but stays in service because the cluster needs it: {fault}"
+            );
+            own.state = State::Needed {
+                fault,
+                found_at: Instant::now(),
+            };
+            drop(own);
+            if is_news {
+                self.log_notice(Level::Warn, self.location(), text);
+            }
+            return;
+        }
+        let probation = own.next_probation();
+        own.state = State::OutOfService {
+            fault: fault.clone(),
+        };
+        drop(own);
+        // The thread that withdraws the node is the one that brings it back, so the node cannot get stuck
+        // for lack of a thread.
+        let node = self.clone();
+        let thread = thread::Builder::new().name("probation".into());
+        if let Err(e) = thread.spawn(move || node.stay_out_of_service(fault, probation)) {
+            warn!(
+                "this node is faulty, but cannot start a thread to take itself out of service: {e}"
+            );
+            self.shared.health.own.lock().state = State::Healthy;
+        }
+    }
+
+    /// Withdraws this node from its cluster, and brings it back once it has been healthy for `probation`.
+    fn stay_out_of_service(&self, fault: String, probation: Duration) {
+        let health = &self.shared.health;
+        let text = format!(
+            "this node is out of service: {fault}. It will return after it has been healthy for {probation:?}"
+        );
+        // The node stops serving before any peer can learn that it is down and continue without it.
+        health.is_out_of_service.store(true, SeqCst);
+        self.decide(|membership, now| membership.withdraw(now, fault));
+        self.log_notice(Level::Warn, self.location(), text);
+
+        let Some(reason) = self.wait_until_fit(probation) else {
+            return;
+        };
+        // The new generation comes first. What the node holds under the old one is stale.
+        self.decide(|membership, now| membership.reinstate(now));
+        health.is_out_of_service.store(false, SeqCst);
+        *health.own.lock() = OwnHealth {
+            state: State::Healthy,
+            last_probation: Some((probation, Instant::now())),
+        };
+        let text = format!("this node is returning to service, because {reason}");
+        self.log_notice(Level::Info, self.location(), text);
+    }
+
+    /// Has this node examined until it may return, and returns the reason why it may. Returns `None` if the
+    /// node shuts down first.
+    fn wait_until_fit(&self, probation: Duration) -> Option<&'static str> {
+        let (mut healthy_since, mut isolations) = (None, self.isolations());
+        while !self.endpoint().shutdown().wait_for(EXAMINATION_PAUSE) {
+            if self.read(|membership| {
+                membership.size() == 0 && membership.out_of_reach().next().is_none()
+            }) {
+                return Some("all other members have left");
+            }
+            let polled_at = Instant::now();
+            let tally = self.poll_examiners(self.location(), None);
+            // A node that hangs from time to time only asks for examinations while it runs, and may pass them all.
+            let had_contact = self.has_contact() && self.isolations() == isolations;
+            isolations = self.isolations();
+            match Condition::of(&tally) {
+                Condition::Healthy if had_contact => {
+                    if healthy_since.get_or_insert(polled_at).elapsed() >= probation {
+                        return Some("it has passed its probation");
+                    }
+                }
+                Condition::Needed => return Some("the cluster needs it"),
+                Condition::Healthy | Condition::Unfit => healthy_since = None,
+            }
+        }
+        None
+    }
+}

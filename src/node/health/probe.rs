@@ -1,0 +1,111 @@
+//! A single probe of a member: the calls that an examiner makes, and the member's answer.
+
+use std::time::Duration;
+
+use log::debug;
+
+use super::diagnosis::{Answer, PROBE_TIMEOUT, Sample};
+use crate::error::Error;
+use crate::location::Location;
+use crate::locator::{HealthProbeReply, LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
+use crate::node::Node;
+use crate::rpc::dialer::Timeouts;
+use crate::sys::Instant;
+
+/// The size of the large message, in each direction. It is larger than a jumbo frame, so that a link which
+/// loses full-sized packets loses it, but small enough for the initial window of a TCP connection.
+const PADDING: usize = 12_000;
+
+/// What a service measures about itself for the health checks. Its peers compare these values with their own.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Vitals {
+    /// How long a write currently waits for the disk. Zero if writes do not wait for a disk.
+    pub sync_time: Duration,
+    /// True while the service is moving much data to or from other members. Only gross faults count then.
+    pub is_transferring: bool,
+}
+
+impl Node {
+    /// Probes `member` over a new, direct connection. Blocks for a few [`PROBE_TIMEOUT`]s at most.
+    pub(super) fn probe_health(&self, member: &Location) -> Sample {
+        if !self.knows_health_checks(member) {
+            return Sample::Unknown;
+        }
+        let timeouts = Timeouts {
+            connect: PROBE_TIMEOUT,
+            reply: PROBE_TIMEOUT,
+        };
+        let started = Instant::now();
+        let mut client = match self
+            .dialer()
+            .connect(timeouts, LocatorSyncClient::new, member)
+        {
+            Ok(client) => client,
+            // This process lacks a resource, which says nothing about the member.
+            Err(Error::Io(_)) => return Sample::Unknown,
+            Err(_) => return Sample::NoConnection,
+        };
+        if client.ping().is_err() {
+            return Sample::NoReply;
+        }
+        // A member may be in another region, which is no fault. Its distance is the time of the fastest
+        // exchange with it, so a member that has become slow since it joined is not excused.
+        let fastest = self.read(|membership| membership.fastest_exchange(member));
+        let distance = fastest.unwrap_or(started.elapsed());
+        match client.health_probe(vec![0; PADDING]) {
+            Ok(reply) => Sample::Answered(Answer {
+                // A probe takes one round trip more than an exchange, which takes at least two.
+                delay: started.elapsed().saturating_sub(distance * 2),
+                sync_time: Duration::from_micros(reply.sync_micros.unwrap_or(0).max(0) as u64),
+                is_isolated: reply.is_isolated.unwrap_or(false),
+                is_transferring: reply.is_transferring.unwrap_or(false),
+            }),
+            Err(thrift::Error::Transport(_)) => Sample::NoLargeReply,
+            Err(e) => {
+                self.on_failed_health_call(member, &Error::of_call(member, e));
+                Sample::Unknown
+            }
+        }
+    }
+
+    /// Answers a probe.
+    pub(crate) fn answer_probe(&self, mut padding: Vec<u8>, vitals: Vitals) -> HealthProbeReply {
+        padding.truncate(PADDING);
+        let sync_micros = vitals.sync_time.as_micros() as i64;
+        HealthProbeReply::new(
+            padding,
+            sync_micros,
+            !self.has_contact(),
+            vitals.is_transferring,
+        )
+    }
+
+    /// Returns false if the current process at `member` has shown that it does not know the health checks.
+    pub(super) fn knows_health_checks(&self, member: &Location) -> bool {
+        let unsupported = self.shared.health.unsupported.lock().get(member).copied();
+        unsupported.is_none() || unsupported != self.generation_of(member)
+    }
+
+    /// Remembers `member` if `error` shows that it does not know the health checks.
+    pub(super) fn on_failed_health_call(&self, member: &Location, error: &Error) {
+        debug!("a call for a health check has failed: {error}");
+        if error.is_unknown_method()
+            && let Some(generation) = self.generation_of(member)
+        {
+            let ring = self.ring();
+            let mut unsupported = self.shared.health.unsupported.lock();
+            unsupported.retain(|other, _| ring.contains(other));
+            unsupported.insert(member.clone(), generation);
+        }
+    }
+
+    /// Returns the generation of `member`, or `None` if it is not on the ring.
+    pub(super) fn generation_of(&self, member: &Location) -> Option<i64> {
+        self.read(|membership| {
+            let mut live = membership.live();
+            live.find(|(location, _)| *location == member)
+                .map(|(_, generation)| generation)
+        })
+    }
+}

@@ -1,0 +1,322 @@
+//! The accuser's side of a health check: it collects the findings of the examiners, and delivers the verdict.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use log::debug;
+
+use super::diagnosis::{Diagnosis, PROBE_TIMEOUT, Standing, Summary, diagnose};
+use super::examiner::EXAMINATION_TIMEOUT;
+use super::news::printable_fault;
+use crate::location::Location;
+use crate::locator::{HealthFinding, LocatorSyncClient, TLocatorSyncClient};
+use crate::node::Node;
+use crate::parallel::parallel_map;
+use crate::rpc::dialer::Timeouts;
+use crate::sys::{Instant, thread};
+
+/// The number of reviews that a node runs at the same time.
+const MAX_REVIEWS: usize = 4;
+
+/// The pause between two reviews of the same member by one node.
+const REVIEW_PAUSE: Duration = Duration::from_secs(1);
+
+/// A fault must persist through this many rounds of examinations, so that a brief stall removes nobody.
+const ROUNDS: usize = 2;
+
+/// The pause between the two probes with which a review begins. The first probe makes the member sync its
+/// disk, and the second probe shows how that is going.
+const SCREENING_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a review waits for a member that has been declared down to come back.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How long an accuser tries to deliver a verdict. It is shorter than the time for which the votes are valid.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause between two checks of the ring, and between two attempts to deliver a verdict.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// The reviews that a node has started, by member.
+#[derive(Default)]
+pub(super) struct Reviews(BTreeMap<Location, Stage>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The accuser is checking with two quick probes whether anything is wrong.
+    Screening,
+    /// Something is wrong, and the member is being examined.
+    Examining,
+    /// The review ended at this time.
+    Ended(Instant),
+}
+
+impl Reviews {
+    /// Registers a new review of `member`. Returns false if none may start now.
+    fn begin(&mut self, member: &Location) -> bool {
+        self.0
+            .retain(|_, stage| !matches!(stage, Stage::Ended(at) if at.elapsed() >= REVIEW_PAUSE));
+        let running = self
+            .0
+            .values()
+            .filter(|stage| !matches!(stage, Stage::Ended(_)));
+        if self.0.contains_key(member) || running.count() >= MAX_REVIEWS {
+            return false;
+        }
+        self.0.insert(member.clone(), Stage::Screening);
+        true
+    }
+}
+
+/// The findings of the examiners in one round.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    /// The size of the panel, which may include the member itself.
+    panel: usize,
+    /// The number of examiners that were asked.
+    asked: usize,
+    /// The number of examiners that found the member healthy.
+    pub healthy: usize,
+    /// The faults that the other examiners found.
+    pub faults: Vec<String>,
+    /// How many of the examiners that found a fault can do without the member.
+    pub can_spare: usize,
+}
+
+impl Tally {
+    fn add(&mut self, finding: HealthFinding) {
+        if let Some(fault) = finding.fault {
+            self.faults.push(printable_fault(&fault));
+            self.can_spare += usize::from(finding.can_be_spared == Some(true));
+        } else if finding.is_healthy == Some(true) {
+            self.healthy += 1;
+        }
+    }
+
+    /// Returns the fault if most of the examiners found one.
+    fn agreed_fault(&self) -> Option<&String> {
+        if 2 * self.faults.len() <= self.asked {
+            return None;
+        }
+        self.faults.first()
+    }
+
+    /// Returns true if a majority of the whole panel votes for taking the member out of service. The member
+    /// does not vote, so this takes at least two other nodes.
+    pub fn allows_removal(&self) -> bool {
+        2 * self.can_spare > self.panel
+    }
+}
+
+impl Node {
+    /// Starts a review of `member`, which may be this node, on a thread of its own. Does nothing if such a
+    /// review is running or has just ended. Does not block.
+    pub(crate) fn request_review(&self, member: &Location) {
+        if !self.may_review(member)
+            || !self.knows_health_checks(member)
+            || !self.shared.health.reviews.lock().begin(member)
+        {
+            return;
+        }
+        let (node, reviewed) = (self.clone(), member.clone());
+        let review = move || {
+            node.review(&reviewed);
+            node.set_stage(&reviewed, Stage::Ended(Instant::now()));
+        };
+        if let Err(e) = thread::Builder::new().name("review".into()).spawn(review) {
+            debug!("cannot start a thread to review {member}: {e}");
+            self.set_stage(member, Stage::Ended(Instant::now()));
+        }
+    }
+
+    /// Returns the member that `peer` should have reviewed, if there is one. It is named in the reply to the
+    /// peer's gossip, which gets through even if one of the two nodes cannot call the other.
+    pub(in crate::node) fn review_hint_for(&self, peer: &Location) -> Option<Location> {
+        // The peer reaches this node, but this node reaches nobody. So it cannot ask the examiners itself.
+        if !self.has_contact() && !self.is_out_of_service() {
+            return Some(self.location().clone());
+        }
+        // If the peer accepts no connections, it cannot be sent a verdict, and has to fetch its own.
+        let stage = self.shared.health.reviews.lock().0.get(peer).copied();
+        (stage == Some(Stage::Examining)).then(|| peer.clone())
+    }
+
+    /// Asks the examiners to examine `member`, and counts their findings. Blocks for some seconds. If the
+    /// member has `admitted` a fault, the examiners only vote.
+    pub(super) fn poll_examiners(&self, member: &Location, admitted: Option<&str>) -> Tally {
+        let panel = self.panel_for(member);
+        let examiners: Vec<&Location> = panel.iter().filter(|other| *other != member).collect();
+        let cluster = self.network();
+        let timeouts = Timeouts {
+            connect: PROBE_TIMEOUT,
+            reply: EXAMINATION_TIMEOUT,
+        };
+        let findings = parallel_map(&examiners, examiners.len(), |examiner| {
+            if !self.knows_health_checks(examiner) {
+                return None;
+            }
+            let finding = self.dialer().call_with_timeouts(
+                timeouts,
+                LocatorSyncClient::new,
+                examiner,
+                |client| {
+                    client.health_examine(
+                        cluster.clone(),
+                        member.into(),
+                        admitted.unwrap_or_default().into(),
+                    )
+                },
+            );
+            finding
+                .inspect_err(|e| self.on_failed_health_call(examiner, e))
+                .ok()
+        });
+        let mut tally = Tally {
+            panel: panel.len(),
+            asked: examiners.len(),
+            ..Tally::default()
+        };
+        for finding in findings.into_iter().flatten() {
+            tally.add(finding);
+        }
+        debug!("the examiners' findings on {member}: {tally:?}");
+        tally
+    }
+
+    /// Returns true if this node and `member` are both in service, and `member` can act on a verdict.
+    pub(super) fn may_review(&self, member: &Location) -> bool {
+        let state = self.shared.state.lock();
+        let membership = &state.membership;
+        let is_in_service = membership.is_on_ring(member) && membership.is_on_ring(self.location());
+        state.has_joined && !state.stopped && is_in_service && !membership.is_legacy(member)
+    }
+
+    /// Returns true if the review of `member` can go on. If the member has been declared down, first waits for
+    /// up to [`RETURN_TIMEOUT`] in case it comes back.
+    ///
+    /// The failure detector may remove a half-alive member sooner than a review does. But the member then
+    /// refutes that and stalls the cluster again. If each removal ended the review, none would ever finish.
+    fn wait_for_return(&self, member: &Location) -> bool {
+        let deadline = Instant::now() + RETURN_TIMEOUT;
+        while !self.may_review(member) {
+            let may_return = self.read(|membership| {
+                let is_out_of_reach = membership.out_of_reach().any(|(down, _)| down == member);
+                is_out_of_reach && !membership.faults().contains_key(member)
+            });
+            if !may_return
+                || Instant::now() >= deadline
+                || self.endpoint().shutdown().wait_for(RETRY)
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Runs one review from start to finish.
+    fn review(&self, member: &Location) {
+        let is_own = member == self.location();
+        if !is_own && !self.find_fault_alone(member) {
+            return;
+        }
+        let mut tally = Tally::default();
+        for _ in 0..ROUNDS {
+            if !self.wait_for_return(member) {
+                return;
+            }
+            tally = self.poll_examiners(member, None);
+            if tally.agreed_fault().is_none() {
+                return;
+            }
+        }
+        let Some(fault) = tally.agreed_fault() else {
+            return;
+        };
+        if is_own {
+            self.accept_verdict(self.generation(), fault, tally.allows_removal());
+        } else {
+            self.deliver_verdict(member, fault, tally.allows_removal());
+        }
+    }
+
+    /// Sends the verdict to `member`. A faulty member is hard to reach, so this takes several attempts.
+    fn deliver_verdict(&self, member: &Location, fault: &str, can_be_spared: bool) {
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+        while self.wait_for_return(member)
+            && Instant::now() < deadline
+            && let Some(generation) = self.generation_of(member)
+        {
+            let delivered = self.call(PROBE_TIMEOUT, member, |client| {
+                client.health_verdict(generation, fault.to_owned(), can_be_spared)
+            });
+            match delivered {
+                Err(e) if e.is_unreachable() => thread::sleep(RETRY),
+                Err(e) => return self.on_failed_health_call(member, &e),
+                Ok(()) => return,
+            }
+        }
+    }
+
+    /// Returns true if this node finds a fault in `member` by itself. Most calls are slow for other reasons,
+    /// and these cheaper checks keep them from occupying the examiners.
+    fn find_fault_alone(&self, member: &Location) -> bool {
+        if !self.seems_worse_than_this_node(member) {
+            thread::sleep(SCREENING_PAUSE);
+            if !self.seems_worse_than_this_node(member) {
+                return false;
+            }
+        }
+        self.set_stage(member, Stage::Examining);
+        self.wait_for_return(member) && matches!(self.examine(member), Diagnosis::Faulty(_))
+    }
+
+    /// Compares a single probe of `member` with a single probe of this node.
+    fn seems_worse_than_this_node(&self, member: &Location) -> bool {
+        let sample = self.probe_health(member);
+        if sample.is_flawless() {
+            return false;
+        }
+        let own = Summary::of(vec![self.probe_health(self.location())]);
+        Summary::of(vec![sample]).is_some_and(|summary| {
+            matches!(
+                diagnose(summary, own, &[], Standing::InService),
+                Diagnosis::Faulty(_)
+            )
+        })
+    }
+
+    fn set_stage(&self, member: &Location, stage: Stage) {
+        self.shared
+            .health
+            .reviews
+            .lock()
+            .0
+            .insert(member.clone(), stage);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tally(panel: usize, accusers: usize) -> Tally {
+        let mut tally = Tally {
+            panel,
+            asked: panel - 1,
+            ..Tally::default()
+        };
+        for _ in 0..accusers {
+            tally.add(HealthFinding::new(false, "it is slow".to_owned(), true));
+        }
+        tally
+    }
+
+    #[test]
+    fn one_accuser_is_never_enough_to_remove_a_member() {
+        for panel in 2..=7 {
+            assert!(!tally(panel, 1).allows_removal(), "a panel of {panel}");
+        }
+        assert!(tally(3, 2).allows_removal());
+        assert!(!tally(4, 2).allows_removal());
+    }
+}

@@ -1,0 +1,48 @@
+//! Decides whether the store can continue without a member that the health checks have found faulty.
+
+use std::iter;
+
+use super::Routing;
+use crate::location::Location;
+use crate::store::placement::{Key, NodeId};
+
+impl Routing {
+    /// Returns true if every key keeps a replica without `member`, and if a store with `--on-split stop` keeps
+    /// its majority. `is_running` says whether gossip still has a member on the ring.
+    pub(crate) fn can_spare(
+        &self,
+        member: &Location,
+        is_running: impl Fn(&Location) -> bool,
+    ) -> bool {
+        // Only the placement that routes reads is sure to have the keys. New replicas may still be copying.
+        let (Some(read), Some(replicas)) = (self.read_placement(), self.replicas()) else {
+            return false;
+        };
+        // A member that has just returned may hold keys that the placement does not show.
+        if replicas == 1 {
+            return false;
+        }
+        let remains = |node: &NodeId| {
+            node.location != *member && !self.is_gone(node) && is_running(&node.location)
+        };
+
+        // All keys in one arc of the ring have the same replicas, so one point of each arc is checked.
+        let keeps_replica = |point| {
+            read.owners(Key { bytes: b"", point }, replicas)
+                .any(remains)
+        };
+        let is_replica = read.member_at(member).is_some();
+        if is_replica
+            && !iter::once(0)
+                .chain(read.arc_starts(0..=u32::MAX))
+                .all(keeps_replica)
+        {
+            return false;
+        }
+
+        let voters = self.current();
+        let is_voter = self.stops_on_split() && voters.member_at(member).is_some();
+        !is_voter
+            || 2 * voters.members().filter(|node| remains(node)).count() > voters.members().len()
+    }
+}
