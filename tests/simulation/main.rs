@@ -5,8 +5,10 @@
 //! | `kernel` | threads, virtual time, clocks, disks and a network, behind `thrifty_p2p::sys` |
 //! | `rows` | a database in memory, which is faster than the real one |
 //! | `cluster` | hosts that run `storeserver`, and their faults |
+//! | `defect` | faults that leave a node running but hard to use |
 //! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
+//! | `meter` | steady clients that measure the rate at which nodes serve |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
 //! | `scenarios` | the tests |
@@ -21,6 +23,7 @@ mod long;
 
 mod attempts;
 mod cluster;
+mod defect;
 mod judge;
 mod kernel;
 #[path = "../common/legacy_handler.rs"]
@@ -29,6 +32,7 @@ mod legacy_handler;
 mod legacy_messages;
 #[path = "../../examples/consistency/linearizable.rs"]
 mod linearizable;
+mod meter;
 mod rows;
 mod run;
 mod scenarios;

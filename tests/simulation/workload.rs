@@ -163,7 +163,8 @@ impl Workload {
         cluster.assert_copies(&judge.keys());
     }
 
-    fn spawn(&self, host: Host, main: impl FnOnce(&Workload) + Send + 'static) {
+    /// Starts a client process, for which [`Workload::finish`] waits.
+    pub fn spawn(&self, host: Host, main: impl FnOnce(&Workload) + Send + 'static) {
         let workload = self.clone();
         self.0.clients.fetch_add(1, Relaxed);
         kernel::start(host, move || {

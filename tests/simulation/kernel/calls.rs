@@ -195,13 +195,12 @@ impl Kernel for SystemCalls {
         let (deadline, process) = (now() + timeout, state().process());
         let (from, to) = (state().host(), host_of(address));
         loop {
-            let [(there, request), (back, reply)] = [(from, to), (to, from)].map(|(from, to)| {
-                let state = &mut *state();
-                let (network, random) = (&state.network, &mut state.scheduler.random);
-                (
-                    network.link(from, to),
-                    network.latency((from, to), &[], random),
-                )
+            let there = state().network.link_for_connect(from, to);
+            let back = state().network.link(to, from);
+            let [request, reply] = [(from, to), (to, from)].map(|hosts| {
+                with_network(|network, scheduler| {
+                    network.latency(hosts, &[], &mut scheduler.random) + network.enqueue(hosts, 0)
+                })
             });
             let is_cut = |link| matches!(link, Some(Link::Drops | Link::Rejects | Link::Prohibits));
             let is_rejected = there == Some(Link::Rejects);

@@ -11,6 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use thrifty_p2p::sys::simulated::thread::sleep;
 
@@ -25,6 +26,8 @@ const USED: usize = 256 * 1024;
 pub enum Health {
     #[default]
     Good,
+    /// A sync takes this much longer.
+    Slow(Duration),
     /// A sync or a read does not return.
     Stalled,
     /// A sync returns an error.
@@ -148,6 +151,9 @@ impl Disk {
     /// Blocks for the time of a sync.
     pub fn wait_for_sync(&self) -> io::Result<()> {
         sleep(up_to(if one_in(10) { 30 } else { 3 }));
+        if let Health::Slow(time) = self.health() {
+            sleep(time);
+        }
         self.wait_while_stalled();
         match self.health() {
             Health::Failing => (),

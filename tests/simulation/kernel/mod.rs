@@ -4,7 +4,9 @@
 mod calls;
 mod chance;
 mod disk;
+mod interface;
 mod network;
+mod processor;
 mod scheduler;
 mod state;
 mod trap;
@@ -19,8 +21,12 @@ pub use thrifty_p2p::sys::simulated::thread::sleep;
 
 pub use chance::{any, below, ms, one_in, up_to};
 pub use disk::{Disk, Health};
+use interface::Interface;
+pub use interface::{Firewall, NetworkFault};
 use network::Network;
 pub use network::{Link, address_of};
+use processor::Processor;
+pub use processor::ProcessorFault;
 pub use scheduler::{Host, ProcessId, now};
 use scheduler::{Scheduler, Wait};
 use state::{STATE, State, Watcher, block, end, me, state, with_network};
@@ -145,6 +151,27 @@ pub fn set_link(from: Host, to: Host, link: Link) {
 
 pub fn heal_links() {
     state().network.links.clear();
+}
+
+/// Gives the network interface of a host a fault, or repairs it.
+pub fn set_interface(host: Host, fault: Option<NetworkFault>) {
+    let network = &mut state().network;
+    let first_new_socket = network.sockets.len();
+    match fault {
+        Some(fault) => network
+            .interfaces
+            .insert(host, Interface::new(fault, first_new_socket)),
+        None => network.interfaces.remove(&host),
+    };
+}
+
+/// Gives the processor of a host a fault, or repairs it. Threads that are already queued keep their turns.
+pub fn set_processor(host: Host, fault: Option<ProcessorFault>) {
+    let processors = &mut state().scheduler.processors;
+    match fault {
+        Some(fault) => processors.insert(host, Processor::new(fault)),
+        None => processors.remove(&host),
+    };
 }
 
 /// Steps the wall clock of a host, to so many milliseconds ahead of the true time.

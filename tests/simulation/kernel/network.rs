@@ -12,6 +12,7 @@ use std::time::Duration;
 use thrifty_p2p::membership::Rng;
 use thrifty_p2p::sys::simulated::kernel::SocketId;
 
+use super::interface::{Direction, Interface, NetworkFault, Role};
 use super::scheduler::{Host, ProcessId, Scheduler, Timer, Wait};
 
 /// The pauses before a lost packet is sent again, the first and the longest.
@@ -64,6 +65,8 @@ pub struct Socket {
     port: u16,
     /// The other end. A listener has itself.
     peer: SocketId,
+    /// True at the end that opened the connection.
+    is_opener: bool,
     pub read_timeout: Duration,
     pub write_timeout: Duration,
     pub resets_on_close: bool,
@@ -87,6 +90,8 @@ pub struct Socket {
 pub struct Network {
     pub sockets: Vec<Socket>,
     pub links: BTreeMap<(Host, Host), Link>,
+    /// The network interfaces that are faulty.
+    pub interfaces: BTreeMap<Host, Interface>,
     /// Hosts that are off or asleep.
     pub offline: BTreeSet<Host>,
     /// One packet in so many is late by up to 40 ms. None for 0.
@@ -150,6 +155,59 @@ impl Network {
         self.links.get(&(from, to)).copied()
     }
 
+    /// Returns what happens to a request for a connection.
+    pub fn link_for_connect(&self, from: Host, to: Host) -> Option<Link> {
+        let blocked = self.blocked_by_interface((from, to), self.sockets.len(), 0);
+        blocked.or(self.link(from, to))
+    }
+
+    /// Returns what happens to the next packet that a socket has sent.
+    fn link_for_packet(&self, id: SocketId) -> Option<Link> {
+        let ((from, to), socket) = (self.hosts(id), &self.sockets[id]);
+        let size = match socket.sent.front() {
+            Some(Packet::Bytes(bytes)) => bytes.len(),
+            _ => 0,
+        };
+        let ends = if socket.is_opener {
+            (from, to)
+        } else {
+            (to, from)
+        };
+        self.blocked_by_interface(ends, id, size)
+            .or(self.link(from, to))
+    }
+
+    /// Returns how the interface at either end blocks a packet of a connection, if one does.
+    fn blocked_by_interface(
+        &self,
+        (opener, acceptor): (Host, Host),
+        id: SocketId,
+        size: usize,
+    ) -> Option<Link> {
+        let blocks = |host: Host, role: Role| {
+            let interface = self.interfaces.get(&host)?;
+            // A host's connections to itself bypass the interface, but they still need the address.
+            if opener == acceptor && interface.fault != NetworkFault::LostAddress {
+                return None;
+            }
+            interface.blocks(role, id, size)
+        };
+        blocks(opener, Role::Opener).or(blocks(acceptor, Role::Acceptor))
+    }
+
+    /// Queues a packet at the interfaces on its way, and returns how long it takes to pass them.
+    pub fn enqueue(&mut self, (from, to): (Host, Host), size: usize) -> Duration {
+        let mut time = Duration::ZERO;
+        for (host, direction) in [(from, Direction::Out), (to, Direction::In)] {
+            if from != to
+                && let Some(interface) = self.interfaces.get_mut(&host)
+            {
+                time += interface.enqueue(direction, size);
+            }
+        }
+        time
+    }
+
     /// How long a packet with these bytes takes.
     pub fn latency(&self, (from, to): (Host, Host), bytes: &[u8], random: &mut Rng) -> Duration {
         let is_late = self.late_odds > 0 && random.below(self.late_odds) == 0;
@@ -190,6 +248,7 @@ impl Network {
         let (id, host) = (self.sockets.len(), scheduler.processes[process].host);
         let from = SocketAddr::new(address_of(host), 0x8000 | id as u16);
         self.add_socket(process, from, id + 1);
+        self.sockets[id].is_opener = true;
         self.add_socket(self.sockets[listener].process, to, id);
         self.sockets[listener].backlog.push_back(id + 1);
         self.wake_waiters(scheduler, listener);
@@ -293,21 +352,21 @@ impl Network {
         }
     }
 
-    fn send_next(&self, scheduler: &mut Scheduler, id: SocketId) {
+    fn send_next(&mut self, scheduler: &mut Scheduler, id: SocketId) {
         let bytes = match self.sockets[id].sent.front() {
             None => return,
             Some(Packet::Bytes(bytes)) => bytes.as_slice(),
             Some(_) => &[],
         };
         let latency = self.latency(self.hosts(id), bytes, &mut scheduler.random);
-        scheduler.set_timer(latency, Timer::Packet(id));
+        let queueing = self.enqueue(self.hosts(id), bytes.len());
+        scheduler.set_timer(latency + queueing, Timer::Packet(id));
     }
 
     /// The first packet that a socket has sent arrives, unless the link prevents it.
     pub fn deliver(&mut self, scheduler: &mut Scheduler, id: SocketId) {
-        let ((from, to), peer) = (self.hosts(id), self.sockets[id].peer);
-        let random = &mut scheduler.random;
-        match self.link(from, to) {
+        let (peer, random) = (self.sockets[id].peer, &mut scheduler.random);
+        match self.link_for_packet(id) {
             Some(Link::Drops | Link::Prohibits) => self.lose(scheduler, id),
             Some(Link::Loses(odds)) if random.below(odds) == 0 => self.lose(scheduler, id),
             Some(Link::Rejects) => self.reset(scheduler, id),

@@ -10,6 +10,8 @@ use std::time::Duration;
 use thrifty_p2p::membership::Rng;
 use thrifty_p2p::sys::simulated::kernel::{SocketId, ThreadId};
 
+use super::processor::Processor;
+
 /// The last byte of a host's address.
 pub type Host = u8;
 pub type ProcessId = usize;
@@ -38,6 +40,8 @@ pub enum Timer {
     Timeout(ThreadId),
     /// The next packet of a socket arrives.
     Packet(SocketId),
+    /// A thread has waited for a faulty processor, and is ready again.
+    Turn(ThreadId),
 }
 
 /// A time in nanoseconds, and a serial number in the lower half.
@@ -50,6 +54,8 @@ pub struct Thread {
     pub handle: Option<std::thread::Thread>,
     pub has_timed_out: bool,
     pub has_exited: bool,
+    /// True until a slow processor has charged the thread for its next turn.
+    has_work: bool,
     wait: Option<Wait>,
     timer: Option<TimerId>,
 }
@@ -75,6 +81,8 @@ pub struct Scheduler {
     pub random: Rng,
     pub threads: Vec<Thread>,
     pub processes: Vec<Process>,
+    /// The faulty processors. On all other hosts, computation takes no time.
+    pub processors: BTreeMap<Host, Processor>,
     /// A hash of who ran when.
     pub trace: u64,
     pub steps: u64,
@@ -90,6 +98,7 @@ impl Scheduler {
             random: Rng::new(seed),
             threads: Vec::new(),
             processes: vec![Process::default()],
+            processors: BTreeMap::new(),
             trace: 0,
             steps: 0,
             ready: Vec::new(),
@@ -144,6 +153,8 @@ impl Scheduler {
         let timer = self.set_timer(timeout, Timer::Timeout(id));
         let thread = &mut self.threads[id];
         self.processes[thread.process].has_lock_waiters |= matches!(wait, Wait::Lock);
+        // A thread that waits for a lock polls it, which a real thread does not.
+        thread.has_work = wait != Wait::Lock;
         (thread.wait, thread.timer, thread.has_timed_out) = (Some(wait), timer, false);
     }
 
@@ -202,6 +213,7 @@ impl Scheduler {
             while let Some(timer) = self.due_timer() {
                 match timer {
                     Timer::Packet(socket) => deliver(self, socket),
+                    Timer::Turn(id) => self.ready.push(id),
                     Timer::Timeout(id) => {
                         let thread = &mut self.threads[id];
                         (thread.timer, thread.has_timed_out) = (None, true);
@@ -215,6 +227,13 @@ impl Scheduler {
             if process.is_stopped {
                 process.held.push(id);
                 continue;
+            }
+            if let Some(processor) = self.processors.get_mut(&process.host) {
+                let delay = processor.delay(std::mem::take(&mut self.threads[id].has_work));
+                if !delay.is_zero() {
+                    self.set_timer(delay, Timer::Turn(id));
+                    continue;
+                }
             }
             self.steps += 1;
             self.trace = Rng::new(self.trace ^ NOW.load(Relaxed) ^ (id as u64) << 48).bits();

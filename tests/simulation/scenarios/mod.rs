@@ -12,6 +12,7 @@ mod exits;
 mod files;
 mod founding;
 mod full_disks;
+mod half_alive;
 mod leases;
 mod limits;
 mod mixed;

@@ -3,10 +3,17 @@
 //! A run is a row of episodes. Each begins in a settled network, has a few faults that overlap, and ends
 //! when all is repaired. A fault comes right after a call between nodes: between the copies of a write,
 //! or in the middle of a rebalance.
+//!
+//! In liveness mode, the last episode never repairs the faults of one node. The other nodes must recover
+//! anyway.
+
+use log::info;
 
 use crate::cluster::{Cluster, DATABASE};
+use crate::defect::Defect;
 use crate::kernel::{Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call};
 use crate::long::amount;
+use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::simulate_seeds;
 use crate::workload::{CLIENTS, Workload};
 use Fault::*;
@@ -24,6 +31,8 @@ enum Fault {
     Sleep,
     /// Single threads stand still.
     Swap,
+    /// Any [`Defect`].
+    Defective,
     Leave,
     Join,
     /// Starts the nodes again that have crashed in this episode.
@@ -48,7 +57,9 @@ enum Fault {
 }
 
 /// After these the others may go on without a node.
-const LOSSES: [Fault; 7] = [Kill, PowerOff, Hang, Sleep, Swap, Isolate, FailDisk];
+const LOSSES: [Fault; 8] = [
+    Kill, PowerOff, Hang, Sleep, Swap, Defective, Isolate, FailDisk,
+];
 
 struct Scenario {
     cluster: Cluster,
@@ -60,8 +71,52 @@ struct Scenario {
     hit: Vec<(Fault, Host)>,
 }
 
-/// Networks and the time for their episodes grow with the first seeds, so the default run is short.
 fn run(seed: u64, options: &str, faults: &[Fault]) {
+    let scenario = run_episodes(seed, options, faults);
+    sleep(ms(28_000).saturating_sub(now()));
+    scenario.workload.finish(&scenario.cluster);
+}
+
+/// Liveness mode: after the usual episodes, one node gets a fault that is never repaired. Other faults
+/// overlap with it, and the remaining nodes must recover in time once those are repaired.
+fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
+    let mut scenario = run_episodes(seed, options, faults);
+    let former = Meter::start(&scenario.workload, &scenario.members).measure();
+    let mut lasting = vec![
+        Defective, Defective, Defective, Defective, Defective, Hang, PowerOff,
+    ];
+    if scenario.cluster.has_disks() {
+        lasting.push(StallDisk);
+    }
+    scenario.strike(any(&lasting));
+    let (fault, victim) = scenario.hit[0];
+    // The lasting fault counts as a loss, so that the other faults stay within what the store can bear.
+    scenario.hit[0] = (Defective, victim);
+    info!("the fault of .{victim} is never repaired: {fault:?}");
+    for _ in 0..below(3) {
+        sleep(up_to(any(&[30, 1_500, 6_000])));
+        scenario.strike(any(&[
+            Kill, Hang, Sleep, Swap, Join, Slow, Break, LateClient,
+        ]));
+    }
+    sleep(up_to(any(&[1, 3_000])));
+    scenario.hit.retain(|(_, host)| *host != victim);
+    scenario.end_faults();
+    scenario.restart_crashed();
+
+    let mut healthy = scenario.cluster.running();
+    healthy.retain(|host| *host != victim);
+    let meter = Meter::start(&scenario.workload, &healthy);
+    sleep(RECOVERY_TIME);
+    meter.assert_half_of(former, amount(2, 6));
+    drop(meter);
+    // The final checks involve every running node.
+    scenario.cluster.kill(victim);
+    scenario.workload.finish(&scenario.cluster);
+}
+
+/// Networks and the time for their episodes grow with the first seeds, so the default run is short.
+fn run_episodes(seed: u64, options: &str, faults: &[Fault]) -> Scenario {
     let growth = seed.min(20) as usize;
     let (nodes, replicas) = (any(&SIZES[..6 + growth * 6 / 20]), any(&[2, 3, 3]));
     let last_episode = ms(4_000 + 800 * growth as u64);
@@ -82,8 +137,7 @@ fn run(seed: u64, options: &str, faults: &[Fault]) {
         scenario.repair();
         sleep(up_to(14_000));
     }
-    sleep(ms(28_000).saturating_sub(now()));
-    scenario.workload.finish(&scenario.cluster);
+    scenario
 }
 
 impl Scenario {
@@ -116,10 +170,12 @@ impl Scenario {
             .saturating_sub(self.hit_by(&[Leave]).len());
         let keeps_quorum = |lost| !self.cluster.stops_on_split() || 2 * lost < staying;
         match fault {
-            Blackout => !self.has_had(&[Cut, Isolate, FailDisk, LoseDisk]),
+            Blackout => !self.has_had(&[Cut, Isolate, Defective, FailDisk, LoseDisk]),
             Restart => true,
             _ if sound == 0 => false,
-            Kill | PowerOff | Hang | Sleep | Swap | Isolate | FailDisk | LoseDisk => {
+            // Two nodes whose ports are closed have no way to each other.
+            Defective if self.has_had(&[Defective]) => false,
+            Kill | PowerOff | Hang | Sleep | Swap | Defective | Isolate | FailDisk | LoseDisk => {
                 let keeps_owner = lost + 1 < self.replicas && sound > 1;
                 keeps_owner && keeps_quorum(lost + 1) && !self.has_had(&[Cut])
             }
@@ -169,6 +225,7 @@ impl Scenario {
                 self.workload.probe(host);
             }
             Swap => cluster.let_swap(Some(host)),
+            Defective => Defect::any(cluster).inflict(cluster, host),
             Leave => cluster.interrupt(host),
             Join => {
                 host = cluster.new_host();
@@ -289,7 +346,8 @@ impl Scenario {
         self.workload.learn_nodes(&self.cluster);
     }
 
-    fn repair(&mut self) {
+    /// Ends the faults of this episode, but starts no node.
+    fn end_faults(&self) {
         self.workload.rush();
         sleep(up_to(20));
         self.cluster.heal();
@@ -301,11 +359,16 @@ impl Scenario {
                     self.cluster.resume(host);
                 }
                 Swap => self.cluster.let_swap(None),
+                Defective => Defect::repair(&self.cluster, host),
                 StallDisk | FillDisk => self.cluster.set_disk(host, Health::Good),
                 FailDisk => self.cluster.kill(host),
                 _ => (),
             }
         }
+    }
+
+    fn repair(&mut self) {
+        self.end_faults();
         let (crashed, moved) = (self.hit_by(&[Kill, PowerOff]), self.move_one());
         self.restart_crashed();
         for host in self.hit_by(&[Leave]) {
@@ -400,8 +463,9 @@ fn promises_hold_while_the_database_loses_power() {
     });
 }
 
-const ANYTHING: [Fault; 13] = [
-    Kill, PowerOff, Hang, Sleep, Swap, Leave, Join, Restart, Cut, Slow, Break, LateClient, Clock,
+const ANYTHING: [Fault; 14] = [
+    Kill, PowerOff, Hang, Sleep, Swap, Defective, Leave, Join, Restart, Cut, Slow, Break,
+    LateClient, Clock,
 ];
 
 #[test]
@@ -426,5 +490,25 @@ fn promises_hold_while_anything_happens_to_a_consensus() {
             "--on-split stop --data",
             &[&faults[..], &OF_DISKS].concat(),
         ),
+    });
+}
+
+/// The options of the scenarios with defects, which the seeds take in turn.
+const MODES: [&str; 4] = ["", "--on-split stop --data", "--data", "--on-split stop"];
+
+#[test]
+fn promises_hold_while_nodes_are_half_alive() {
+    let faults = [
+        Defective, Defective, Defective, Kill, Restart, Join, Leave, Slow,
+    ];
+    simulate_seeds(amount(2, 24), |seed| {
+        run(seed, MODES[seed as usize % 4], &faults)
+    });
+}
+
+#[test]
+fn the_others_recover_although_one_node_is_never_repaired() {
+    simulate_seeds(amount(2, 24), |seed| {
+        run_with_lasting_fault(seed, MODES[seed as usize % 4], &ANYTHING)
     });
 }

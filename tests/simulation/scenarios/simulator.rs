@@ -2,11 +2,19 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, DATABASE};
-use crate::kernel::{self, Health, Link, ms, sleep};
+use thrifty_p2p::locator::TBaseSyncClient;
+
+use crate::cluster::{Cluster, DATABASE, call, client};
+use crate::kernel::NetworkFault::{Bandwidth, ClosedPort, LostAddress, NoOutgoing, PacketSize};
+use crate::kernel::{self, Firewall, Health, Host, Link, ProcessorFault, ms, now, sleep};
 use crate::run::{runs, simulate};
 use crate::story::has_logged;
 use crate::workload::Workload;
+
+/// The host on which the scenario itself runs.
+const CALLER: Host = 0;
+/// The host of a cluster's only node.
+const NODE: Host = 1;
 
 #[test]
 fn a_seed_gives_the_same_run_every_time_and_another_seed_another() {
@@ -77,5 +85,107 @@ fn a_node_waits_for_the_name_of_its_peer() {
         kernel::set_name("first", 1);
         cluster.settle();
         assert!(cluster.running() == [1, 2] && !has_logged(2, "Initiating"));
+    });
+}
+
+/// Returns how long a successful write of `size` bytes takes.
+fn time_of_write(size: usize) -> Duration {
+    let began = now();
+    client(NODE).put(b"key", &vec![0; size]).unwrap();
+    now() - began
+}
+
+#[test]
+fn an_interface_blocks_connections_by_the_side_that_opened_them() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, "");
+        // Each case ends with whether an established connection works, and whether a new connection works.
+        let mut cases = vec![
+            (NODE, LostAddress, false, false),
+            (CALLER, LostAddress, false, true),
+        ];
+        for firewall in [Firewall::Drops, Firewall::Rejects] {
+            cases.extend([
+                (NODE, ClosedPort(firewall), false, false),
+                (CALLER, ClosedPort(firewall), true, true),
+                (NODE, NoOutgoing(firewall), true, true),
+                (CALLER, NoOutgoing(firewall), false, false),
+            ]);
+        }
+        for (host, fault, old_works, new_works) in cases {
+            let old = call(NODE, |node| {
+                node.ping().expect("the interfaces are sound");
+                kernel::set_interface(host, Some(fault));
+                node.ping()
+            });
+            let new = call(NODE, |node| node.ping());
+            assert_eq!(
+                (old.is_ok(), new.is_ok()),
+                (old_works, new_works),
+                "{fault:?} at .{host}"
+            );
+            kernel::set_interface(host, None);
+        }
+    });
+}
+
+#[test]
+fn a_firewall_that_rejects_fails_a_call_at_once_and_one_that_drops_lets_it_time_out() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, "");
+        let [rejected, dropped] = [Firewall::Rejects, Firewall::Drops].map(|firewall| {
+            kernel::set_interface(NODE, Some(ClosedPort(firewall)));
+            let began = now();
+            call(NODE, |node| node.ping()).unwrap_err();
+            now() - began
+        });
+        assert!(
+            rejected < ms(200) && dropped >= ms(1_000),
+            "{rejected:?} and {dropped:?}"
+        );
+    });
+}
+
+#[test]
+fn a_limit_on_the_packet_size_loses_only_large_messages() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, "");
+        kernel::set_interface(NODE, Some(PacketSize(1_400)));
+        assert!(time_of_write(1_000) < ms(300));
+        client(NODE).put(b"key", &[0; 2_000]).unwrap_err();
+    });
+}
+
+#[test]
+fn a_limit_on_the_bandwidth_delays_a_message_by_its_size() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, "");
+        kernel::set_interface(NODE, Some(Bandwidth(10_000)));
+        assert!(time_of_write(10) < ms(300));
+        assert!((ms(1_000)..ms(1_300)).contains(&time_of_write(10_000)));
+    });
+}
+
+#[test]
+fn a_slow_disk_delays_a_write() {
+    simulate(1, || {
+        let cluster = Cluster::of(1, "--data");
+        assert!(time_of_write(10) < ms(300));
+        cluster.set_disk(NODE, Health::Slow(ms(500)));
+        assert!(time_of_write(10) >= ms(500));
+    });
+}
+
+#[test]
+fn a_faulty_processor_delays_a_write_until_it_is_repaired() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, "");
+        kernel::set_processor(NODE, Some(ProcessorFault::Starved(ms(1_000), ms(300))));
+        assert!((ms(1_000)..ms(1_300)).contains(&time_of_write(10)));
+        kernel::set_processor(NODE, Some(ProcessorFault::Slow(ms(50))));
+        assert!(time_of_write(10) >= ms(100));
+        kernel::set_processor(NODE, None);
+        sleep(ms(3_000));
+        assert!(time_of_write(10) < ms(100));
     });
 }

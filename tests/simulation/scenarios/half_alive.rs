@@ -1,0 +1,495 @@
+//! One node runs, but its peers cannot use it. The others must go on without it, and must remove nobody else.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use thrifty_p2p::endpoint::BindOptions;
+use thrifty_p2p::handler::{PlainLocator, serve};
+use thrifty_p2p::location::Location;
+use thrifty_p2p::locator::{LocatorSyncProcessor, TLocatorSyncClient};
+use thrifty_p2p::node::Node;
+
+use crate::cluster::{Cluster, call, client, location, stats};
+use crate::defect::Defect;
+use crate::kernel::NetworkFault::{Bandwidth, ClosedPort, LostAddress, NoOutgoing, PacketSize};
+use crate::kernel::{
+    self, Firewall, Host, Link, ProcessorFault, address_of, any, eventually, ms, now, sleep, up_to,
+};
+use crate::long::amount;
+use crate::meter::{Meter, RECOVERY_TIME};
+use crate::run::simulate_seeds;
+use crate::story::{has_logged, hosts_that_logged};
+use crate::workload::Workload;
+
+const CLOSED_PORT: Defect = Defect::Network(ClosedPort(Firewall::Drops));
+const SLOW_DISK: Defect = Defect::SlowDisk(ms(2_000));
+const STARVED: Defect = Defect::Processor(ProcessorFault::Starved(ms(1_200), ms(50)));
+
+/// What a node logs when it goes out of service.
+const WITHDRAWAL: &str = "this node is out of service";
+
+/// Runs a scenario in each `--on-split` mode. Its arguments are that option and a number of nodes.
+fn in_both_modes(scenario: impl FnOnce(&str, Host)) {
+    simulate_seeds(amount(2, 6), |seed| {
+        let mode = ["--on-split continue", "--on-split stop"][seed as usize % 2];
+        scenario(mode, [3, 5, 4][seed as usize / 2 % 3]);
+    });
+}
+
+/// Returns the sorted members on the ring of a node.
+fn ring_at(host: Host) -> Vec<Location> {
+    let members = call(host, |node| node.get_all()).unwrap();
+    let mut ring: Vec<Location> = members
+        .into_iter()
+        .map(|it| Location::try_from(&it).unwrap())
+        .collect();
+    ring.sort();
+    ring
+}
+
+fn locations(hosts: &[Host]) -> Vec<Location> {
+    hosts.iter().copied().map(location).collect()
+}
+
+/// A cluster under load, in which one node is going to be faulty.
+struct Trial {
+    cluster: Cluster,
+    workload: Workload,
+    bad: Host,
+    healthy: Vec<Host>,
+}
+
+impl Trial {
+    fn start(nodes: Host, options: &str) -> Trial {
+        let cluster = Cluster::of(nodes, options);
+        let workload = Workload::start(&cluster, Duration::ZERO);
+        let mut healthy = cluster.running();
+        let bad = any(&healthy);
+        healthy.retain(|host| *host != bad);
+        Trial {
+            cluster,
+            workload,
+            bad,
+            healthy,
+        }
+    }
+
+    /// Causes a fault, and checks that the healthy nodes recover in time and keep serving.
+    fn assert_recovery_from(&mut self, fault: impl FnOnce(&mut Cluster, Host)) {
+        let meter = Meter::start(&self.workload, &self.healthy);
+        let former = meter.measure();
+        self.workload.rush();
+        sleep(up_to(20));
+        let began = now();
+        fault(&mut self.cluster, self.bad);
+        sleep(RECOVERY_TIME.saturating_sub(now() - began));
+        meter.assert_half_of(former, amount(2, 6));
+    }
+
+    /// Gives the bad node a defect, and waits under load until the node goes out of service.
+    fn take_out(&self, defect: Defect) {
+        let (_load, before) = (
+            Meter::start(&self.workload, &self.healthy),
+            hosts_that_logged(WITHDRAWAL),
+        );
+        defect.inflict(&self.cluster, self.bad);
+        let is_out = eventually(RECOVERY_TIME, || hosts_that_logged(WITHDRAWAL) != before);
+        assert!(is_out, "the bad node stays in service");
+    }
+
+    /// Keeps the healthy nodes busy for longer than it takes to find a fault.
+    fn keep_busy(&self) {
+        let _load = Meter::start(&self.workload, &self.healthy);
+        sleep(RECOVERY_TIME + ms(5_000));
+    }
+
+    /// Repairs all hosts. Every node must then return to service by itself.
+    fn finish(self) {
+        for host in self.cluster.running() {
+            Defect::repair(&self.cluster, host);
+        }
+        self.cluster.heal();
+        self.cluster.settle();
+        self.workload.finish(&self.cluster);
+    }
+}
+
+/// Checks the whole course of a defect. The logs must give one of the `reasons`.
+fn assert_survives(defect: Defect, options: &str, reasons: &[&str]) {
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, &format!("{mode} {options}"));
+        trial.assert_recovery_from(|cluster, bad| defect.inflict(cluster, bad));
+        assert_eq!(
+            hosts_that_logged(WITHDRAWAL),
+            [trial.bad],
+            "the nodes that went out of service"
+        );
+        let is_given = |reason: &&&str| has_logged(trial.bad, &format!("{WITHDRAWAL}: {reason}"));
+        let reason = reasons
+            .iter()
+            .find(is_given)
+            .expect("the bad node gives the right reason");
+        let notice = format!("{} is out of service: {reason}", location(trial.bad));
+        for host in &trial.healthy {
+            assert!(
+                has_logged(*host, &notice),
+                ".{host} does not name the bad node"
+            );
+            assert_eq!(ring_at(*host), locations(&trial.healthy));
+        }
+        trial.finish();
+    });
+}
+
+fn assert_nobody_was_removed() {
+    let removed = hosts_that_logged(WITHDRAWAL);
+    assert!(removed.is_empty(), "{removed:?} went out of service");
+}
+
+#[test]
+fn the_others_go_on_when_a_firewall_drops_connections_to_a_node() {
+    assert_survives(CLOSED_PORT, "", &["it accepts no connections"]);
+}
+
+#[test]
+fn the_others_go_on_when_a_firewall_rejects_connections_to_a_node() {
+    long_test!();
+    let defect = Defect::Network(ClosedPort(Firewall::Rejects));
+    assert_survives(defect, "", &["it accepts no connections"]);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_cannot_open_connections() {
+    long_test!();
+    let defect = Defect::Network(NoOutgoing(Firewall::Drops));
+    assert_survives(defect, "", &["it cannot open connections"]);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_loses_its_address() {
+    assert_survives(
+        Defect::Network(LostAddress),
+        "",
+        &["it accepts no connections"],
+    );
+}
+
+#[test]
+fn the_others_go_on_when_a_node_has_a_slow_disk() {
+    assert_survives(SLOW_DISK, "--data", &["its disk syncs take"]);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_is_starved() {
+    assert_survives(STARVED, "", &["its replies take", "it does not reply"]);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_has_a_slow_processor() {
+    long_test!();
+    let defect = Defect::Processor(ProcessorFault::Slow(ms(30)));
+    assert_survives(defect, "", &["its replies take", "it does not reply"]);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_loses_large_packets() {
+    let reason = "it answers small messages but not large ones";
+    assert_survives(Defect::Network(PacketSize(1_400)), "", &[reason]);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_has_little_bandwidth() {
+    long_test!();
+    let reasons = [
+        "its replies take",
+        "it answers small messages",
+        "it accepts no connections",
+        "it keeps losing contact",
+        "it does not reply",
+    ];
+    assert_survives(Defect::Network(Bandwidth(40_000)), "", &reasons);
+}
+
+/// Starts a joiner that advertises the host `advertised`, where nobody reaches it.
+fn assert_joiner_is_refused(joiner: Host, advertised: Host, block: impl FnOnce()) {
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, mode);
+        trial.healthy = trial.cluster.running();
+        block();
+        let options = format!(
+            "-h {} --advertise {}",
+            location(trial.bad),
+            address_of(advertised)
+        );
+        trial.assert_recovery_from(|cluster, _| cluster.start_with(joiner, &options));
+        assert_eq!(
+            trial.cluster.end(joiner),
+            Some(3),
+            "the exit status of the joiner"
+        );
+        let advice = format!("cannot connect to this node at {}", location(advertised));
+        assert!(
+            has_logged(joiner, &advice),
+            "the joiner does not name its address"
+        );
+        assert_nobody_was_removed();
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_joiner_behind_a_firewall_exits_and_names_the_port_to_open() {
+    assert_joiner_is_refused(9, 9, || {
+        kernel::set_interface(9, Some(ClosedPort(Firewall::Drops)))
+    });
+}
+
+#[test]
+fn a_joiner_that_advertises_a_wrong_address_exits_and_names_it() {
+    assert_joiner_is_refused(9, 10, || kernel::set_online(10, any(&[true, false])));
+}
+
+#[test]
+fn the_probation_grows_when_a_node_relapses() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, &format!("{mode} --data"));
+        for probation in [ms(4_000), ms(16_000)] {
+            trial.take_out(SLOW_DISK);
+            sleep(ms(3_000));
+            Defect::repair(&trial.cluster, trial.bad);
+            let repaired = now();
+            trial.cluster.settle();
+            let absence = now() - repaired;
+            // An examination that began just before the repair may already count as healthy.
+            let expected = probation - ms(1_000)..probation + ms(11_000);
+            assert!(
+                expected.contains(&absence),
+                "a probation of {probation:?} took {absence:?}"
+            );
+        }
+        trial.finish();
+    });
+}
+
+#[test]
+fn an_unreachable_location_node_loses_its_share_of_the_ring() {
+    simulate_seeds(amount(2, 8), |seed| {
+        let all: Vec<Host> = (1..=[3, 5][seed as usize / 2 % 2]).collect();
+        let start = |host: &Host| {
+            let (bound, mut options) = (Arc::new(OnceLock::new()), BindOptions::at(9900..=9900));
+            options.bind = Some(address_of(*host));
+            let slot = bound.clone();
+            kernel::start(*host, move || {
+                let node = slot.get_or_init(|| Node::bind(&options, "locator.Locator").unwrap());
+                let handler = PlainLocator { node: node.clone() };
+                serve(handler, LocatorSyncProcessor::new, &[location(1)]).unwrap();
+            });
+            sleep(ms(500));
+            bound.get().unwrap().clone()
+        };
+        let nodes: Vec<Node> = all.iter().map(start).collect();
+        let is_whole = || all.iter().all(|host| ring_at(*host) == locations(&all));
+        assert!(eventually(ms(10_000), is_whole));
+
+        let bad = any(&all);
+        let firewall = [Firewall::Drops, Firewall::Rejects][seed as usize % 2];
+        kernel::set_interface(bad, Some(ClosedPort(firewall)));
+        sleep(RECOVERY_TIME);
+        for _ in 0..100 {
+            for node in &nodes {
+                let (ring, at) = (node.ring(), node.location());
+                let is_right = !ring.contains(&location(bad)) && ring.len() == all.len() - 1;
+                assert!(
+                    is_right,
+                    "the ring of {at} does not consist of the healthy nodes"
+                );
+            }
+            sleep(ms(200));
+        }
+        kernel::set_interface(bad, None);
+        assert!(
+            eventually(RECOVERY_TIME, is_whole),
+            "the node does not return"
+        );
+    });
+}
+
+fn assert_nobody_stands_out(defect: Defect, options: &str) {
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, &format!("{mode} {options}"));
+        for host in trial.cluster.running() {
+            defect.inflict(&trial.cluster, host);
+        }
+        trial.keep_busy();
+        assert_nobody_was_removed();
+        trial.finish();
+    });
+}
+
+#[test]
+fn nobody_is_removed_when_all_disks_are_slow() {
+    long_test!();
+    assert_nobody_stands_out(Defect::SlowDisk(ms(700)), "--data");
+}
+
+#[test]
+fn nobody_is_removed_when_all_processors_are_slow() {
+    assert_nobody_stands_out(Defect::Processor(ProcessorFault::Slow(ms(10))), "");
+}
+
+#[test]
+fn nobody_is_removed_for_being_distant() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, mode);
+        trial.cluster.leave(trial.bad);
+        trial
+            .cluster
+            .spoil(&[trial.bad], &trial.healthy, Link::Delays(ms(40)));
+        trial
+            .cluster
+            .spoil(&trial.healthy, &[trial.bad], Link::Delays(ms(40)));
+        trial.cluster.start(trial.bad);
+        trial.cluster.settle();
+        trial.keep_busy();
+        assert_nobody_was_removed();
+        trial.finish();
+    });
+}
+
+#[test]
+fn the_others_go_on_when_a_node_keeps_hanging() {
+    let defect = Defect::Processor(ProcessorFault::Starved(ms(4_500), ms(1_000)));
+    assert_survives(
+        defect,
+        "",
+        &[
+            "it keeps losing contact",
+            "it does not reply",
+            "its replies take",
+        ],
+    );
+}
+
+#[test]
+fn the_others_go_on_when_all_links_of_a_node_become_slow() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, mode);
+        trial.assert_recovery_from(|cluster, bad| cluster.split(&[bad], Link::Delays(ms(120))));
+        assert_eq!(hosts_that_logged(WITHDRAWAL), [trial.bad]);
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_node_that_is_out_of_service_exits_at_once_when_it_is_told_to_leave() {
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, mode);
+        trial.take_out(CLOSED_PORT);
+        sleep(up_to(4_000));
+        trial.cluster.interrupt(trial.bad);
+        assert!(eventually(ms(6_000), || trial.cluster.end(trial.bad) == Some(0)));
+        trial.cluster.settle();
+        for host in &trial.healthy {
+            let stats = stats(*host).unwrap();
+            assert_eq!(
+                (stats.out_of_service, stats.silent),
+                (Some([].into()), Some(vec![]))
+            );
+        }
+        trial.finish();
+    });
+}
+
+#[test]
+fn nobody_is_removed_for_a_hiccup_of_its_disk() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, &format!("{mode} --data"));
+        let load = Meter::start(&trial.workload, &trial.healthy);
+        sleep(up_to(1_000));
+        trial.cluster.set_disk(trial.bad, kernel::Health::Stalled);
+        sleep(ms(2_000));
+        trial.cluster.set_disk(trial.bad, kernel::Health::Good);
+        sleep(RECOVERY_TIME);
+        drop(load);
+        assert_nobody_was_removed();
+        trial.finish();
+    });
+}
+
+/// Checks that a node with a slow disk stays in service, and that all keys can still be read.
+fn assert_slow_node_stays(trial: Trial) {
+    Defect::SlowDisk(ms(700)).inflict(&trial.cluster, trial.bad);
+    trial.keep_busy();
+    assert_nobody_was_removed();
+    assert_all_keys_are_readable(&trial);
+    trial.finish();
+}
+
+fn assert_all_keys_are_readable(trial: &Trial) {
+    let (judge, client) = (trial.workload.judge(), client(trial.healthy[0]));
+    for key in judge.keys() {
+        judge
+            .read(&client, &key)
+            .expect("every key has a replica in service");
+    }
+}
+
+#[test]
+fn the_only_replica_of_a_key_stays_in_service() {
+    in_both_modes(|mode, nodes| {
+        assert_slow_node_stays(Trial::start(nodes, &format!("{mode} --data --replicas 1")));
+    });
+}
+
+#[test]
+fn one_of_two_nodes_cannot_remove_the_other() {
+    long_test!();
+    in_both_modes(|mode, _| assert_slow_node_stays(Trial::start(2, &format!("{mode} --data"))));
+}
+
+#[test]
+fn a_second_bad_node_costs_neither_the_last_replica_nor_the_majority() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, &format!("{mode} --data --replicas 2"));
+        let (second, defect) = (trial.healthy.pop().unwrap(), Defect::SlowDisk(ms(700)));
+        // The second disk slows down at any stage of the first node's removal.
+        let load = Meter::start(&trial.workload, &trial.healthy);
+        defect.inflict(&trial.cluster, trial.bad);
+        sleep(up_to(any(&[10, 10_000])));
+        defect.inflict(&trial.cluster, second);
+        drop(load);
+        trial.keep_busy();
+        let in_service = ring_at(trial.healthy[0]);
+        assert!(
+            trial
+                .healthy
+                .iter()
+                .all(|host| in_service.contains(&location(*host)))
+        );
+        assert!(in_service.len() >= 2, "only {in_service:?} are in service");
+        assert_all_keys_are_readable(&trial);
+        trial.finish();
+    });
+}
+
+#[test]
+fn the_accusations_of_a_bad_node_remove_no_healthy_node() {
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, mode);
+        // The accuser finds exactly one of its peers slow. The other nodes find nobody slow.
+        let (accuser, accused) = (trial.bad, trial.healthy[0]);
+        trial
+            .cluster
+            .spoil(&[accuser], &[accused], Link::Delays(ms(400)));
+        let load = Meter::start(&trial.workload, &[accuser]);
+        sleep(RECOVERY_TIME + ms(5_000));
+        drop(load);
+        assert_nobody_was_removed();
+        trial.finish();
+    });
+}
