@@ -51,6 +51,18 @@ pub fn reject(host: &Namespace, to: &[String], reject: Reject) {
     );
 }
 
+/// Drops the packets that other hosts send to `port` on this host. The host can still call out.
+pub fn close_port(host: &Namespace, port: &str) {
+    run(
+        host,
+        &format!(
+            "add table inet firewall
+             add chain inet firewall in {{ type filter hook input priority 0; }}
+             add rule inet firewall in iifname != lo tcp dport {port} drop"
+        ),
+    );
+}
+
 /// Rejects nothing any more.
 pub fn accept_all(host: &Namespace) {
     run(host, "flush ruleset");

@@ -161,6 +161,12 @@ impl Hosts {
         });
     }
 
+    /// Makes the firewall of `host` drop the connections that other hosts open to its node.
+    pub fn close_port(&self, host: usize) {
+        self.has_firewalls.store(true, Relaxed);
+        firewall::close_port(&self.namespaces[host], PORT);
+    }
+
     /// Removes all faults between two hosts.
     pub fn heal(&self, one: usize, other: usize) {
         self.change_both_ways(&[one], &[other], Link::heal);

@@ -9,6 +9,7 @@ mod common;
 
 mod consensus;
 mod firewalls;
+mod half_alive;
 mod hosts;
 mod splits;
 mod store;
