@@ -19,6 +19,7 @@
 //! | Run your own Thrift service as a cluster | [`services`] |
 //! | Learn what reads and writes guarantee, including conditional writes and expiry | [`consistency`] |
 //! | Learn what happens when nodes crash, hang or lose contact | [`failures`] |
+//! | Learn what happens when a node runs, but is slow or cannot be called | [`health`] |
 //! | Learn what happens when a clock is wrong or a machine sleeps | [`clocks`] |
 //! | Let only the majority serve during a network partition | [`splits`] |
 //! | Spread replicas over racks or buildings | [`zones`] |
@@ -45,6 +46,6 @@ macro_rules! pages {
 
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
-    consistency failures clocks splits zones limits performance contributing original architecture
+    consistency failures health clocks splits zones limits performance contributing original architecture
     python work simulator glossary
 }
