@@ -6,6 +6,8 @@ import socket
 import ssl
 import time
 import weakref
+from collections.abc import Callable
+from typing import TypeVar
 
 from thrift.protocol.TBinaryProtocol import TBinaryProtocolAccelerated
 from thrift.protocol.TProtocol import TProtocolException
@@ -17,10 +19,17 @@ from .gen.diststore import Store
 
 CONNECT_TIMEOUT = 1.0  # in seconds, like all durations in this module
 CLOCK_AGE = 30.0  # how long a reading of a node's clock is used before the node is asked again
+SLOW_CALL = 0.2  # a call that has waited for this long checks whether its node still serves
+ROUND_TRIPS = 4  # a call to a distant node is slow only after this many round trips
 MAX_VALUE = 16 * 1024 * 1024
 BUFFER = 64 * 1024
 
 FAILURES = (TTransportException, TApplicationException, TProtocolException, OSError, UnicodeError)
+
+# Takes the name of a node, the time for which a call has waited for it, and the time at which that wait ends.
+# Returns true if the call should give up.
+ShouldLeave = Callable[[str, float, float], bool]
+T = TypeVar("T")
 
 # This clock keeps running while the machine is suspended, as the nodes' clocks do. On Linux,
 # `time.monotonic` stops during a suspend.
@@ -73,11 +82,17 @@ class Stream:
 
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
-        self.write = connected.sendall
         weakref.finalize(self, connected.close)
 
+    def wait_for(self, operation: Callable[..., T], *arguments: object) -> T:
+        """Performs a socket operation, which blocks for the socket's timeout at most."""
+        return operation(*arguments)
+
+    def write(self, data: bytes) -> None:
+        self.socket.sendall(data)
+
     def read(self, size: int) -> bytes:
-        data = self.socket.recv(min(size, BUFFER))
+        data = self.wait_for(self.socket.recv, min(size, BUFFER))
         if not data:
             raise ConnectionResetError("the connection was closed")
         return data
@@ -93,23 +108,78 @@ class Stream:
         """Does nothing, because `write` sends all data immediately."""
 
 
+class WatchedStream(Stream):
+    """A stream to the node `name`. While it is blocked, it asks every `interval` whether to give up."""
+
+    def __init__(self, name: str, connected: socket.socket, interval: float) -> None:
+        super().__init__(connected)
+        self._name, self._interval = name, interval
+        self._timeout = interval
+        self._should_leave: ShouldLeave | None = None
+
+    def set_limits(self, timeout: float, should_leave: ShouldLeave | None) -> None:
+        """Sets how long each read and write may block, and the function that can end the wait earlier."""
+        self._timeout, self._should_leave = timeout, should_leave
+        self._block_for(timeout)
+
+    def wait_for(self, operation: Callable[..., T], *arguments: object) -> T:
+        """Repeats a socket operation until it completes. Raises `socket.timeout` if the call gives up."""
+        started = now()
+        while True:
+            try:
+                return operation(*arguments)
+            except socket.timeout:
+                if not self._keeps_waiting(started):
+                    raise
+
+    def write(self, data: bytes) -> None:
+        # `sendall` cannot be repeated after a timeout, because it does not say how much it has sent.
+        deadline, rest = now() + self._timeout, memoryview(data)
+        while rest := rest[self.wait_for(self.socket.send, rest) :]:
+            if now() > deadline:
+                raise socket.timeout
+
+    def _keeps_waiting(self, started: float) -> bool:
+        waited, deadline = max(now() - started, self._interval), started + self._timeout
+        if self._should_leave and self._should_leave(self._name, waited, deadline):
+            return False
+        left = deadline - now()
+        if left <= 0:
+            return False
+        self._block_for(left)
+        return True
+
+    def _block_for(self, timeout: float) -> None:
+        timeout = min(timeout, self._interval)
+        if timeout != self.socket.gettimeout():
+            self.socket.settimeout(timeout)
+
+
 class Connection:
     """A connection to the node `name`. Only one thread may use it at a time.
 
     When the connection fails, its methods raise one of the exceptions in `FAILURES`.
     """
 
-    def __init__(self, name: str, tls: ssl.SSLContext | None, timeout: float) -> None:
+    def __init__(
+        self, name: str, tls: ssl.SSLContext | None, timeout: float, should_leave: ShouldLeave | None = None
+    ) -> None:
         host, port = split(name)
+        started = now()
         plain = socket.create_connection((host, port), min(timeout, CONNECT_TIMEOUT))
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        plain.settimeout(timeout)
+        # The kernel accepts connections even for a process that hangs, so connecting takes one round trip.
+        interval = max(SLOW_CALL, ROUND_TRIPS * (now() - started))
         try:
-            self._socket = tls.wrap_socket(plain, server_hostname=host) if tls else plain
+            secure = tls and tls.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False)
+            self._stream = WatchedStream(name, secure or plain, interval)
+            self.set_limits(timeout, should_leave)
+            if secure:
+                self._stream.wait_for(secure.do_handshake)
         except (ssl.SSLEOFError, ConnectionError) as e:
             reason = "the node closed the connection during the handshake; it may be running without TLS"
             raise ssl.SSLError(ssl.SSL_ERROR_EOF, reason) from e
-        transport = TBufferedTransport(Stream(self._socket), BUFFER)
+        transport = TBufferedTransport(self._stream, BUFFER)
         protocol = TBinaryProtocolAccelerated(transport, strictRead=True, string_length_limit=MAX_VALUE)
         self.name = name
         self.stub = Store.Client(protocol)
@@ -117,9 +187,8 @@ class Connection:
         self.is_reusable = True  # false for a legacy node, which serves only one connection at a time
         self._clock, self._clock_at = 0, float("-inf")
 
-    def set_timeout(self, timeout: float) -> None:
-        if timeout != self._socket.gettimeout():
-            self._socket.settimeout(timeout)
+    def set_limits(self, timeout: float, should_leave: ShouldLeave | None) -> None:
+        self._stream.set_limits(timeout, should_leave)
 
     def by_its_clock(self, moment: float) -> int:
         """Converts a time from `now()` to the store node's clock, in milliseconds.
@@ -132,4 +201,4 @@ class Connection:
 
     def close(self) -> None:
         """Closes the socket without sending anything, so a forked child does not disturb its parent."""
-        self._socket.close()
+        self._stream.socket.close()

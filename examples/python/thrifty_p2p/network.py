@@ -135,7 +135,8 @@ class Network:
 
         def forever() -> Iterator[Event]:
             while True:
-                events = self._peers.ask(next_events, self._deadline(), EVENT_WAIT)
+                # This call is meant to wait, and a change of nodes would cause a gap.
+                events = self._peers.ask(next_events, self._deadline(), EVENT_WAIT, may_leave=False)
                 # Refresh the members, so that a node that has just joined can be followed too. If this
                 # fails, yield the events anyway and let the next request report the failure.
                 with suppress(Unavailable):

@@ -16,9 +16,10 @@ from contextlib import closing
 from typing import TypeVar
 
 from .address import FIRST_PORT
-from .connection import FAILURES, CallFailed, Connection, now
+from .connection import FAILURES, CallFailed, Connection, ShouldLeave, now
 from .errors import Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
+from .liveness import Liveness
 from .tls import Tls
 
 QUESTION_TIMEOUT = 2.0  # seconds, for calls that a node answers without calling other nodes
@@ -28,6 +29,7 @@ FAILURE_PAUSE = 1.0  # how long a node is avoided after it failed
 MAX_IDLE = 60.0  # a connection that was idle for longer is dropped, as a firewall may have forgotten it
 MAX_KEPT = 64  # the most idle connections that are kept for one node
 PROBED = range(FIRST_PORT, FIRST_PORT + 10)
+STORE = "diststore.Store"
 
 T = TypeVar("T")
 
@@ -73,6 +75,7 @@ class Peers:
         self._failed_at: dict[str, float] = {}
         self._idle: dict[str, deque[Connection]] = {}  # connections that no call uses
         self._process = os.getpid()  # the process that opened these connections
+        self._liveness = Liveness()
 
     def __reduce__(self) -> tuple[object, ...]:
         known = {"_names": self._names, "_network": self._network}
@@ -89,10 +92,14 @@ class Peers:
         names = dict.fromkeys([*self._names, *others])
         return sorted(names, key=lambda name: self._failed_at.get(name, 0.0))
 
-    def call(self, name: str, body: Callable[[Connection], T], timeout: float) -> T:
-        """Makes one attempt at a node. Raises `CallFailed` or `Refused`."""
+    def call(self, name: str, body: Callable[[Connection], T], timeout: float, may_leave: bool = True) -> T:
+        """Makes one attempt at a node. Raises `CallFailed` or `Refused`.
+
+        If `may_leave` is true, the attempt ends early when the node stops serving and another node serves.
+        """
+        should_leave = self._should_leave if may_leave else None
         try:
-            connection = self._take(name, max(timeout, PAUSE))
+            connection = self._take(name, max(timeout, PAUSE), should_leave)
             try:
                 result = body(connection)
             except BaseException:  # ctrl-C too: the next call would mistake a late reply for its own
@@ -112,19 +119,35 @@ class Peers:
             self._idle.setdefault(name, deque(maxlen=MAX_KEPT)).append(connection)
         return result
 
-    def _take(self, name: str, timeout: float) -> Connection:
+    def _take(self, name: str, timeout: float, should_leave: ShouldLeave | None) -> Connection:
         if self._process != os.getpid():
             # After a `fork()` the replies on these connections belong to the parent.
             self._idle, self._process = {}, os.getpid()
         try:
             connection = self._idle[name].pop()
         except LookupError:
-            return Connection(name, self._context, timeout)
+            return Connection(name, self._context, timeout, should_leave)
         if now() - connection.used_at > MAX_IDLE:
             self._idle.pop(name, None)  # the others are older
-            return Connection(name, self._context, timeout)
-        connection.set_timeout(timeout)
+            return Connection(name, self._context, timeout, should_leave)
+        connection.set_limits(timeout, should_leave)
         return connection
+
+    def _should_leave(self, name: str, waited: float, deadline: float) -> bool:
+        others = [other for other in dict.fromkeys([*self._names, *self.seeds]) if other != name]
+        return self._liveness.should_leave(name, others, self._serves, waited, deadline)
+
+    def _serves(self, name: str, timeout: float) -> bool:
+        """Returns true if a node accepts a connection and says in time that it serves clients."""
+        try:
+            with closing(Connection(name, self._context, timeout)) as node:
+                if self._service == STORE:
+                    node.stub.topology()
+                else:
+                    node.stub.ping()
+        except (ttypes.Refused, *FAILURES):
+            return False
+        return True
 
     def ask(
         self,
@@ -132,6 +155,7 @@ class Peers:
         deadline: float,
         wait: float = 0.0,
         others: Iterable[str] = (),
+        may_leave: bool = True,
     ) -> T:
         """Asks one node after another until one answers.
 
@@ -141,8 +165,9 @@ class Peers:
         failures: dict[str, CallFailed] = {}
         while True:
             for name in self.in_order(others):
+                timeout = min(QUESTION_TIMEOUT, deadline - now()) + wait
                 try:
-                    return self.call(name, question, min(QUESTION_TIMEOUT, deadline - now()) + wait)
+                    return self.call(name, question, timeout, may_leave)
                 except CallFailed as e:
                     failures[name] = e
                 if now() > deadline + wait:

@@ -1,7 +1,8 @@
 """`Router` sends reads and writes to the primaries of their keys while nodes join, leave and fail.
 
-If a primary does not answer, the router calls another node, which forwards the call. A write carries the
-same id in all its attempts, so it takes effect only once however often it is sent.
+If a primary hangs or does not serve, the router calls another node, which forwards the call. That node then
+has a call waiting for the primary, which makes the cluster detect a failure sooner. A write carries the same
+id in all its attempts, so it takes effect only once however often it is sent.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from .peers import Peers, pause
 from .ring import Ring
 
 ATTEMPT_TIMEOUT = 5.0  # seconds; longer than the cluster needs to detect a node that hangs
-DETECTION = 3.0  # roughly how long that detection takes; no other node can answer sooner
+DETECTION = 4.0  # that detection with a margin; a node that forwards a call may not answer sooner
 TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
 
 T = TypeVar("T")
@@ -63,21 +64,32 @@ class Router:
     def write(self, writes: list[ttypes.Write]) -> list[ttypes.WriteResult]:
         """Executes these writes, which must have distinct keys and fit into one message."""
         started = now()
+        in_doubt: set[int] = set()  # the indexes of the writes that have an attempt without a result
 
         def attempt(indexes: list[int], node: Connection) -> list[ttypes.WriteResult | None]:
             start = node.by_its_clock(started)
             batch = [writes[index] for index in indexes]
-            for write in batch:
-                write.is_retry = write.id is not None
+            for index, write in zip(indexes, batch):
+                write.is_retry = index in in_doubt
                 # The id comes from the kernel, because forked processes would all repeat a counter.
                 write.id = write.id or ttypes.WriteId(*struct.unpack("qq", os.urandom(16)))
                 write.started, write.deadline = start, start + int(self._timeout * 1000)
-            return [result if result.version >= 0 else None for result in node.stub.write_many(batch)]
+            newly_sent = set(indexes) - in_doubt
+            in_doubt.update(newly_sent)
+            try:
+                replies = node.stub.write_many(batch)
+            except ttypes.Refused:
+                # A refusal of the whole call means that this attempt did nothing.
+                in_doubt.difference_update(newly_sent)
+                raise
+            results = [reply if reply.version >= 0 else None for reply in replies]
+            in_doubt.difference_update(index for index, result in zip(indexes, results) if result is not None)
+            return results
 
         try:
             results = self._until_done([write.key for write in writes], False, attempt)
         except Refused as e:
-            if any(write.is_retry for write in writes):
+            if in_doubt:
                 # The node refused this attempt, but an earlier one got no answer.
                 message = f"{e}; an earlier attempt may have taken effect"
                 raise Unavailable(message, kind=RefusalKind.OUTCOME_UNKNOWN) from None
@@ -162,8 +174,8 @@ def _topology_of(node: Connection) -> ttypes.Topology:
 def at_serving_node(call: Callable[[Connection], T], node: Connection) -> T:
     """Makes a call, and accepts a refusal only from a node that is serving.
 
-    A node that is still joining, or has stopped in a network partition, counts as failed instead, so that
-    the caller tries another node.
+    A node that does not serve, for example because it is still joining or has no quorum, counts as failed
+    instead, so that the caller tries another node.
     """
     try:
         return call(node)

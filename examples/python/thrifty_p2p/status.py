@@ -47,7 +47,7 @@ class Status:
 def ask(peers: Peers, members: Collection[str]) -> Status:
     def stats_of(name: str) -> NodeStats | CallFailed:
         try:
-            return peers.call(name, lambda node: node.stub.stats(True), QUESTION_TIMEOUT)
+            return peers.call(name, lambda node: node.stub.stats(True), QUESTION_TIMEOUT, may_leave=False)
         except CallFailed as e:
             return e
 

@@ -16,6 +16,7 @@ from .errors import Conflict
 from .gen.diststore.ttypes import Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
 from .network import MAX_TIMEOUT, Network
+from .peers import STORE
 from .router import Router, at_serving_node
 from .status import Status
 from .tls import Tls
@@ -69,7 +70,7 @@ class Store(Network, Generic[V]):
     `may_have_taken_effect` says whether the write could have been applied anyway.
     """
 
-    _service = "diststore.Store"
+    _service = STORE
 
     @overload
     def __init__(

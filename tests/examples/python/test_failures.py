@@ -5,16 +5,19 @@ from __future__ import annotations
 import multiprocessing
 import signal
 import socket
+import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
-from unittest.mock import patch
+from typing import Any
+from unittest.mock import Mock, patch
 
 from nodes import IS_LONG, SOON, Case, eventually
 
-from thrifty_p2p import Conflict, Refused, Store, Unavailable
-from thrifty_p2p.connection import Stream
+from thrifty_p2p import Conflict, RefusalKind, Refused, Store, Unavailable
+from thrifty_p2p.connection import Connection, Stream
+from thrifty_p2p.gen.diststore import ttypes
 from thrifty_p2p.gen.diststore.Store import Client
 from thrifty_p2p.gen.diststore.ttypes import NodeStats
 
@@ -129,6 +132,69 @@ class FailureTest(Case):
         self.nodes[store.owner("a")].send_signal(signal.SIGSTOP)
         store["a"] = "apricot"
         self.assertEqual(store["a"], b"apricot")
+
+    def test_a_call_leaves_a_hanging_primary_long_before_its_timeout(self) -> None:
+        names = self.three()
+        stores = [Store(names[0]) for _ in range(3)]
+        for store in stores:
+            store["a"] = "apple"
+        hangs = stores[0].owner("a")
+        self.nodes[hangs].send_signal(signal.SIGSTOP)
+        # Only the probes can end an attempt at the hanging node before the whole call times out. The large
+        # value fills the socket, so that its client is still sending when it has to leave.
+        with (
+            patch.multiple("thrifty_p2p.router", ATTEMPT_TIMEOUT=SOON, DETECTION=SOON),
+            ThreadPoolExecutor() as pool,
+        ):
+            read = pool.submit(stores[0].get, "a")
+            small = pool.submit(stores[1].put, "a", "apricot")
+            large = pool.submit(stores[2].put, "a", bytes(8 * 1024 * 1024))
+            self.assertIsNotNone(read.result())
+            self.assertNotEqual(small.result(), large.result())
+
+    def test_a_call_stays_with_a_slow_node_unless_another_node_is_better(self) -> None:
+        store, send = Store(self.three()[0]), Client.send_fetch
+        store["a"] = "apple"
+        # Either the node passes its probes, or all nodes fail them.
+        for serves in (True, False):
+            timers: list[threading.Timer] = []
+
+            def send_late(client: Client, key: bytes, timers: list[threading.Timer] = timers) -> None:
+                timers.append(threading.Timer(0.7, send, (client, key)))
+                timers[-1].start()
+
+            probe = patch("thrifty_p2p.peers.Peers._serves", return_value=serves)
+            with probe as probed, patch.object(Client, "send_fetch", send_late):
+                self.assertEqual(store["a"], b"apple")
+            probed.assert_called()
+            self.assertEqual(len(timers), 1)
+
+    def test_calls_go_on_at_other_nodes_when_a_node_refuses_them_all(self) -> None:
+        first = self.node("--bootstrap", "--max-value", "9000")
+        self.node("-h", first, "--max-value", "9000")
+        eventually("both serve", lambda: (status := Store(first).status()).copies == 2 and status.is_settled)
+        refuses = Store(first).owner("a")
+        writer, reader, oversized = Store(refuses), Store(refuses), Store(refuses)
+        for store in (writer, reader, oversized):
+            store.get("a")
+            store.close()
+        connect = Connection.__init__
+
+        def connect_and_refuse(node: Connection, name: str, *arguments: Any) -> None:
+            connect(node, name, *arguments)
+            if name == refuses:
+                refuse = Mock(side_effect=ttypes.Refused("out of service", ttypes.RefusalKind.UNAVAILABLE))
+                for method in ("topology", "fetch", "write_many", "list_keys"):
+                    setattr(node.stub, method, refuse)
+
+        with patch.object(Connection, "__init__", connect_and_refuse):
+            # The first node's refusal did nothing, so the second node's refusal is definite.
+            with self.assertRaises(Refused) as raised:
+                oversized["a"] = bytes(9001)
+            self.assertEqual(raised.exception.kind, RefusalKind.OVER_LIMIT)
+            writer["a"] = "apple"
+            self.assertEqual(reader["a"], b"apple")
+            self.assertEqual(list(Store(refuses).keys()), [b"a"])
 
     def test_events_go_on_at_a_node_that_has_joined_meanwhile(self) -> None:
         first = self.node("--bootstrap")
