@@ -446,6 +446,14 @@ struct KeyValue {
     4: optional i64 expires_at,
 }
 
+/** Digests of the entries that a puller has in consecutive stripes, starting with the stripe of its cursor. */
+struct RangeDigests {
+    /** The stripe after the last one that the digests cover. */
+    1: i32 end_stripe,
+    /** The digest of each bucket that is not empty. A bucket's number is the top 16 bits of its points. */
+    2: map<i32, i64> buckets,
+}
+
 /** A request, during a rebalance, for a page of the keys that the puller replicates. */
 struct Pull {
     1: NodeId puller,
@@ -457,9 +465,11 @@ struct Pull {
     5: Cursor cursor,
     /**
      * One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
-     * digests are sent, the page ends at the end of the stripe.
+     * the source compares them, the page ends at the end of the stripe.
      */
     6: optional list<i64> digests,
+    /** Replaces `digests` if the source knows this field. The page ends at `end_stripe` at the latest. */
+    7: optional RangeDigests range_digests,
 }
 
 /** One page of the keys that the puller replicates. */
@@ -471,6 +481,8 @@ struct Page {
     3: bool busy,
     /** The buckets of the stripe that were left out because their digests match. */
     4: optional list<i32> same,
+    /** Replaces `same`, with the bucket numbers of `RangeDigests`. It is set if `range_digests` were compared. */
+    5: optional list<i32> same_in_range,
 }
 
 /** The cached result of a recent write, with which a replica answers retries of that write. */

@@ -3551,6 +3551,100 @@ impl Default for KeyValue {
 }
 
 //
+// RangeDigests
+//
+
+/// Digests of the entries that a puller has in consecutive stripes, starting with the stripe of its cursor.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RangeDigests {
+  /// The stripe after the last one that the digests cover.
+  pub end_stripe: Option<i32>,
+  /// The digest of each bucket that is not empty. A bucket's number is the top 16 bits of its points.
+  pub buckets: Option<BTreeMap<i32, i64>>,
+}
+
+impl RangeDigests {
+  pub fn new<F1, F2>(end_stripe: F1, buckets: F2) -> RangeDigests where F1: Into<Option<i32>>, F2: Into<Option<BTreeMap<i32, i64>>> {
+    RangeDigests {
+      end_stripe: end_stripe.into(),
+      buckets: buckets.into(),
+    }
+  }
+}
+
+impl TSerializable for RangeDigests {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RangeDigests> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i32> = Some(0);
+    let mut f_2: Option<BTreeMap<i32, i64>> = Some(BTreeMap::new());
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i32()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let map_ident = i_prot.read_map_begin()?;
+          let mut val: BTreeMap<i32, i64> = BTreeMap::new();
+          for _ in 0..map_ident.size {
+            let map_key_18 = i_prot.read_i32()?;
+            let map_val_19 = i_prot.read_i64()?;
+            val.insert(map_key_18, map_val_19);
+          }
+          i_prot.read_map_end()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = RangeDigests {
+      end_stripe: f_1,
+      buckets: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.end_stripe {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.buckets {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Map, 2))?;
+      o_prot.write_map_begin(&TMapIdentifier::new(TType::I32, TType::I64, fld_var.len() as i32))?;
+      for (k, v) in fld_var {
+        o_prot.write_i32(*k)?;
+        o_prot.write_i64(*v)?;
+      }
+      o_prot.write_map_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for RangeDigests {
+  fn default() -> Self {
+    RangeDigests{
+      end_stripe: Some(0),
+      buckets: Some(BTreeMap::new()),
+    }
+  }
+}
+
+//
 // Pull
 //
 
@@ -3565,8 +3659,10 @@ pub struct Pull {
   pub down: Option<Vec<NodeId>>,
   pub cursor: Option<Cursor>,
   /// One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
-  /// digests are sent, the page ends at the end of the stripe.
+  /// the source compares them, the page ends at the end of the stripe.
   pub digests: Option<Vec<i64>>,
+  /// Replaces `digests` if the source knows this field. The page ends at `end_stripe` at the latest.
+  pub range_digests: Option<RangeDigests>,
 }
 
 impl Pull {
@@ -3578,6 +3674,7 @@ impl Pull {
       down: down.into(),
       cursor: cursor.into(),
       digests: digests.into(),
+      range_digests: None,
     }
   }
 }
@@ -3591,6 +3688,7 @@ impl TSerializable for Pull {
     let mut f_4: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_5: Option<Cursor> = None;
     let mut f_6: Option<Vec<i64>> = None;
+    let mut f_7: Option<RangeDigests> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3614,8 +3712,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_18);
+            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3628,11 +3726,15 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = i_prot.read_i64()?;
-            val.push(list_elem_19);
+            let list_elem_21 = i_prot.read_i64()?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
+        },
+        7 => {
+          let val = RangeDigests::read_from_in_protocol(i_prot)?;
+          f_7 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -3648,6 +3750,7 @@ impl TSerializable for Pull {
       down: f_4,
       cursor: f_5,
       digests: f_6,
+      range_digests: f_7,
     };
     Ok(ret)
   }
@@ -3692,6 +3795,11 @@ impl TSerializable for Pull {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.range_digests {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 7))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3706,6 +3814,7 @@ impl Default for Pull {
       down: Some(Vec::new()),
       cursor: None,
       digests: Some(Vec::new()),
+      range_digests: None,
     }
   }
 }
@@ -3724,6 +3833,8 @@ pub struct Page {
   pub busy: Option<bool>,
   /// The buckets of the stripe that were left out because their digests match.
   pub same: Option<Vec<i32>>,
+  /// Replaces `same`, with the bucket numbers of `RangeDigests`. It is set if `range_digests` were compared.
+  pub same_in_range: Option<Vec<i32>>,
 }
 
 impl Page {
@@ -3733,6 +3844,7 @@ impl Page {
       next_page: next_page.into(),
       busy: busy.into(),
       same: same.into(),
+      same_in_range: None,
     }
   }
 }
@@ -3744,6 +3856,7 @@ impl TSerializable for Page {
     let mut f_2: Option<Cursor> = None;
     let mut f_3: Option<bool> = Some(false);
     let mut f_4: Option<Vec<i32>> = None;
+    let mut f_5: Option<Vec<i32>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3755,8 +3868,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_22 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3773,11 +3886,21 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = i_prot.read_i32()?;
-            val.push(list_elem_21);
+            let list_elem_23 = i_prot.read_i32()?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
+        },
+        5 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_24 = i_prot.read_i32()?;
+            val.push(list_elem_24);
+          }
+          i_prot.read_list_end()?;
+          f_5 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -3791,6 +3914,7 @@ impl TSerializable for Page {
       next_page: f_2,
       busy: f_3,
       same: f_4,
+      same_in_range: f_5,
     };
     Ok(ret)
   }
@@ -3825,6 +3949,15 @@ impl TSerializable for Page {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.same_in_range {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 5))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I32, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i32(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3837,6 +3970,7 @@ impl Default for Page {
       next_page: None,
       busy: Some(false),
       same: Some(Vec::new()),
+      same_in_range: Some(Vec::new()),
     }
   }
 }
@@ -4043,8 +4177,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_25 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4368,8 +4502,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_26 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4378,8 +4512,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_27 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4729,8 +4863,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = i_prot.read_i64()?;
-            val.push(list_elem_25);
+            let list_elem_28 = i_prot.read_i64()?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -4739,8 +4873,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -4749,8 +4883,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -4759,8 +4893,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -4769,8 +4903,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8337,8 +8471,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_33 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8413,8 +8547,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_34 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8482,8 +8616,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = i_prot.read_bytes()?;
-            val.push(list_elem_32);
+            let list_elem_35 = i_prot.read_bytes()?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8558,8 +8692,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_36 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9047,8 +9181,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_37 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9423,8 +9557,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_38 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -9703,8 +9837,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_39 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9779,8 +9913,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_40 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9850,8 +9984,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = i_prot.read_bytes()?;
-            val.push(list_elem_38);
+            let list_elem_41 = i_prot.read_bytes()?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9935,8 +10069,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_42 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -163,7 +163,7 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
     };
     ports.iter().for_each(|port| add(&mut stores, &old, port));
     // Written once, and enough that a node which returns compares digests.
-    let pairs = || (0..40).map(|number| ([number], vec![number; 2_000]));
+    let pairs = || (0..40).map(|number| ([number], vec![number; 110_000]));
     for (key, value) in pairs() {
         stores.clients()[0].put(&key, &value).unwrap();
     }

@@ -2,7 +2,10 @@
 //!
 //! A node may already have many of the keys, from its data directory or from before a network partition. It
 //! then sends digests of its keys with each request, and the source skips the buckets whose digests match.
+//! The digests of one request cover as many stripes as it takes to fill them, so the number of requests depends
+//! on the amount of data. A source of an older release compares only one stripe for each request.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -10,6 +13,7 @@ use std::time::Duration;
 
 use log::{debug, info};
 
+use super::source::MIN_COMPARED_BY_STRIPE;
 use crate::diststore::TStoreSyncClient;
 use crate::parallel::parallel_map;
 use crate::plural::counted;
@@ -22,7 +26,7 @@ use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::storage::Storage;
-use crate::store::table::bucket_of;
+use crate::store::table::{BUCKETS, Page, STRIPES, bucket_at};
 use crate::store::wire::from_page;
 use crate::sys::{Instant, processor_time};
 
@@ -32,9 +36,18 @@ const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 /// The maximum number of sources that are called at the same time.
 const PARALLEL: usize = 8;
 
-/// The minimum size of the local data, in bytes, for which digests are compared. A comparison takes one call
-/// per stripe, so it is faster to copy a small amount of data again.
+/// The minimum size of the local data, in bytes, for which digests are compared. Less data is simply copied
+/// again, which takes no more calls.
 const MIN_COMPARED: usize = 32 * 1024;
+
+/// How much a source can compare for one request.
+#[derive(Clone, Copy)]
+enum Comparison {
+    /// A range of stripes. This is assumed until a page shows otherwise.
+    Range,
+    /// One stripe, because the source runs an older release.
+    Stripe,
+}
 
 /// The receiving side of a key transfer. Threads share one instance.
 pub(crate) struct Puller {
@@ -86,8 +99,9 @@ impl Puller {
         let parallel = if slowly { 1 } else { PARALLEL };
         parallel_map(sources, parallel, |source| {
             let mut before = processor_time();
+            let mut comparison = Comparison::Range;
             // If the load changes, this call returns, and the caller starts again at the appropriate speed.
-            while self.should_pull_slowly() == slowly && self.pull_page(source) {
+            while self.should_pull_slowly() == slowly && self.pull_page(source, &mut comparison) {
                 if slowly {
                     yield_to_clients(before);
                     before = processor_time();
@@ -110,8 +124,8 @@ impl Puller {
     }
 
     /// Copies one page from `source`. Returns true if the page was applied, so that the caller can request
-    /// the next page at once.
-    fn pull_page(&self, source: &NodeId) -> bool {
+    /// the next page at once. Updates `comparison` with what the page shows about the source.
+    fn pull_page(&self, source: &NodeId, comparison: &mut Comparison) -> bool {
         // The attempt id and the cursor are read under one lock, so that they belong to the same attempt.
         let (attempt_id, pull) = {
             let rebalance = self.view.rebalance();
@@ -127,7 +141,7 @@ impl Puller {
         if self.view.is_stopped() {
             return false;
         }
-        self.add_digests(source, &mut pull);
+        self.add_digests(source, &mut pull, *comparison);
         #[cfg(feature = "testing")]
         crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
         let page = self
@@ -147,7 +161,10 @@ impl Puller {
             Ok(page) => {
                 self.throttle.record_page(&page);
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
-                self.restore_matching_buckets(source, pull.cursor.stripe, &page.same);
+                if pull.range_digests.is_some() && page.same_in_range.is_none() {
+                    *comparison = Comparison::Stripe;
+                }
+                self.restore_matching_buckets(source, &omitted_buckets(&pull, &page));
                 let mut last_receipt = Receipt::default();
                 for (key, entry) in page.entries {
                     let key = Key::new(&key);
@@ -164,6 +181,7 @@ impl Puller {
                 // The results of recent writes must move with their keys. Otherwise this node would execute
                 // a client's retry a second time.
                 let is_last_page = page.next.is_none();
+                (pull.digests, pull.range_digests) = (Vec::new(), None);
                 if is_last_page && !self.dedup.pull_writes(source, &pull) {
                     return false;
                 }
@@ -180,7 +198,7 @@ impl Puller {
 
     /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth
     /// comparing.
-    fn add_digests(&self, source: &NodeId, pull: &mut Pull) {
+    fn add_digests(&self, source: &NodeId, pull: &mut Pull, comparison: Comparison) {
         let recovered = self.storage.recovered.load_full();
         let (offers_all, shared) = {
             let rebalance = self.view.rebalance();
@@ -193,28 +211,54 @@ impl Puller {
             None if offers_all => Some(self.storage.table.clone()),
             None => None,
         };
-        let held = held.filter(|held| held.bytes() >= MIN_COMPARED);
-        if let (Some(held), Some(shared)) = (held, shared) {
-            pull.digests = held.digests(pull.cursor.stripe, |key| shared.include(key));
+        let (Some(held), Some(shared)) = (held, shared) else {
+            return;
+        };
+        let first = pull.cursor.stripe;
+        let (end, min_bytes) = match comparison {
+            Comparison::Range => (STRIPES, MIN_COMPARED),
+            Comparison::Stripe => (first + 1, MIN_COMPARED_BY_STRIPE),
+        };
+        if held.bytes() < min_bytes {
+            return;
         }
+        let digests = held.digests(first..end, |key| shared.include(key));
+        // An older source ignores the range, so the first stripe is also sent in the form that it knows.
+        pull.digests = digests.to_stripe(first);
+        pull.range_digests = Some(digests);
     }
 
     /// Loads the recovered entries of the buckets in `same` into the table. The source has not sent these
     /// buckets because their digests matched, so the keys would otherwise be missing.
-    fn restore_matching_buckets(&self, source: &NodeId, stripe: usize, same: &[usize]) {
+    fn restore_matching_buckets(&self, source: &NodeId, same: &BTreeSet<usize>) {
         let recovered = self.storage.recovered.load_full();
         let shared = self.view.rebalance().shared_keys(source);
         let (Some(recovered), Some(shared)) = (recovered, shared) else {
             return;
         };
-        if same.is_empty() {
-            return;
-        }
         // The digests only cover the shared keys. Any other recovered key in these buckets may be stale.
-        let is_same = |key: Key<'_>| same.contains(&bucket_of(key.point)) && shared.include(key);
-        for (key, entry) in recovered.rows_of(stripe, is_same) {
-            // The entry came from this node's disk, so it does not have to be written again.
-            self.storage.table.apply(Key::new(&key), entry);
+        let is_same = |key: Key<'_>| same.contains(&bucket_at(key.point)) && shared.include(key);
+        let stripes: BTreeSet<usize> = same.iter().map(|bucket| bucket / BUCKETS).collect();
+        for stripe in stripes {
+            for (key, entry) in recovered.rows_of(stripe, is_same) {
+                // The entry came from this node's disk, so it does not have to be written again.
+                self.storage.table.apply(Key::new(&key), entry);
+            }
         }
     }
+}
+
+/// Returns the buckets that the source left out of `page`, counted from the start of the table.
+fn omitted_buckets(pull: &Pull, page: &Page) -> BTreeSet<usize> {
+    let Some(sent) = &pull.range_digests else {
+        return BTreeSet::new();
+    };
+    let first = pull.cursor.stripe * BUCKETS;
+    let mut omitted: BTreeSet<usize> = match &page.same_in_range {
+        Some(buckets) => buckets.iter().copied().collect(),
+        None => page.same.iter().map(|bucket| first + bucket).collect(),
+    };
+    // A faulty source could name a bucket that was not compared, or one that does not exist.
+    omitted.retain(|bucket| sent.buckets.contains_key(bucket));
+    omitted
 }

@@ -1,5 +1,6 @@
 //! `PageSource`: sends pages of this node's keys to a node that pulls them.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,8 +12,12 @@ use crate::store::lookup::Lookup;
 use crate::store::placement::Key;
 use crate::store::rebalance::Pull;
 use crate::store::storage::Storage;
-use crate::store::table::{BUCKETS, PAGE, Page, SMALL_PAGE, STRIPES, bucket_of};
+use crate::store::table::{BUCKETS, Digests, PAGE, SMALL_PAGE, STRIPES, bucket_at};
 use crate::sys::Instant;
+
+/// The minimum size of a table, in bytes, for which it is compared one stripe at a time with a node of an older
+/// release. That takes a call for each stripe, whereas a smaller table is copied in a few pages.
+pub(super) const MIN_COMPARED_BY_STRIPE: usize = 4 * PAGE;
 
 /// The sending side of a key transfer. Threads share one instance.
 pub(crate) struct PageSource {
@@ -50,19 +55,19 @@ impl PageSource {
         };
         let is_shared = |key: Key<'_>| shared.as_ref().is_some_and(|keys| keys.include(key));
         let (mut same, mut end) = (Vec::new(), STRIPES);
-        if !pull.digests.is_empty() {
-            let own = self.storage.table.digests(pull.cursor.stripe, is_shared);
-            same = (0..BUCKETS).collect();
-            same.retain(|bucket| pull.digests.get(*bucket) == Some(&own[*bucket]));
-            // The digests only cover one stripe, so the page must end where that stripe ends.
-            end = pull.cursor.stripe + 1;
+        if let Some(theirs) = self.digests_to_compare(pull) {
+            let stripes = pull.cursor.stripe..theirs.end;
+            let own = self.storage.table.digests(stripes, is_shared);
+            same = own.matching(&theirs);
+            // Keys beyond the compared stripes would all be sent, although the puller may have them.
+            end = own.end;
         }
-        let has_same = |key: Key<'_>| same.binary_search(&bucket_of(key.point)).is_ok();
+        let has_same = |key: Key<'_>| same.binary_search(&bucket_at(key.point)).is_ok();
         let includes = |key: Key<'_>| filter.includes(key) && !(has_same(key) && is_shared(key));
         let may_include = |points| filter.may_include_points(points);
         let is_busy = self.throttle.is_busy(Instant::now());
         let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
-        let page = self
+        let mut page = self
             .storage
             .table
             .page(&pull.cursor, max_bytes, end, may_include, includes);
@@ -74,9 +79,28 @@ impl PageSource {
         }
         self.throttle.record_page(&page);
         self.sent.fetch_add(page.entries.len() as u64, Relaxed);
+        if pull.range_digests.is_some() {
+            page.same_in_range = Some(same);
+        } else {
+            page.same = same.iter().map(|bucket| bucket % BUCKETS).collect();
+        }
         Some(wire::Page {
             busy: Some(is_busy),
-            ..Page { same, ..page }.into()
+            ..page.into()
         })
+    }
+
+    /// Returns the puller's digests, or None if there are none that are worth comparing.
+    fn digests_to_compare<'a>(&self, pull: &'a Pull) -> Option<Cow<'a, Digests>> {
+        if let Some(digests) = &pull.range_digests {
+            return Some(Cow::Borrowed(digests));
+        }
+        if pull.digests.is_empty() || self.storage.table.bytes() < MIN_COMPARED_BY_STRIPE {
+            return None;
+        }
+        Some(Cow::Owned(Digests::of_stripe(
+            pull.cursor.stripe,
+            &pull.digests,
+        )))
     }
 }

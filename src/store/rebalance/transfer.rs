@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::state::{AttemptId, Rebalance};
 use super::status::Phase;
 use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::table::Cursor;
+use crate::store::table::{Cursor, Digests};
 
 /// A node's request for one page of the keys that it must store. The requesting node is called the puller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub struct Pull {
     /// There is one hash per bucket in the stripe (part of the table) that `cursor` points to. The list is
     /// empty if the puller has nothing to compare.
     pub digests: Vec<u64>,
+    /// The digests of a range of stripes that starts at the cursor. A source that knows them ignores `digests`.
+    pub range_digests: Option<Digests>,
 }
 
 /// The set of keys that two nodes both replicate in the current placement. The nodes can compare digests of
@@ -162,6 +164,7 @@ impl Rebalance {
                 down: down.clone(),
                 cursor: cursor.clone(),
                 digests: Vec::new(),
+                range_digests: None,
             };
             pulls.push((source.clone(), pull));
         }

@@ -11,6 +11,7 @@
 //! A key and its value share one allocation. Including its share of the tree nodes, each key has about 100
 //! bytes of overhead.
 
+mod digests;
 mod pages;
 mod row;
 
@@ -24,7 +25,8 @@ use crate::store::placement::Key;
 use crate::store::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
 
-pub use self::pages::{BUCKETS, Page, bucket_of};
+pub use self::digests::{BUCKETS, Digests, bucket_at};
+pub use self::pages::Page;
 pub(crate) use self::pages::{PAGE, SMALL_PAGE};
 pub(crate) use self::row::Row;
 pub use self::row::Tombstone;

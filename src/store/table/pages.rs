@@ -16,9 +16,6 @@ pub(crate) const SMALL_PAGE: usize = 128 * 1024;
 /// The maximum number of keys scanned for one page, which bounds the time that a page takes.
 const SCAN_LIMIT: usize = 50_000;
 
-/// The number of buckets per stripe. A bucket is a range of points whose contents two nodes compare by digest.
-pub const BUCKETS: usize = 256;
-
 /// A batch of entries from a table, and the position at which the next batch starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
@@ -26,8 +23,11 @@ pub struct Page {
     pub entries: Vec<(Vec<u8>, Entry)>,
     /// The keys and versions of the entries that are still pending.
     pub unfinished: Vec<(Vec<u8>, i64)>,
-    /// The buckets that were omitted because the pulling node already has the same contents.
+    /// The buckets that were omitted because the pulling node already has the same contents, counted within the
+    /// first stripe of the page. This list is used if one of the two nodes can only compare single stripes.
     pub same: Vec<usize>,
+    /// The omitted buckets counted from the start of the table, if a range of stripes was compared.
+    pub same_in_range: Option<Vec<usize>>,
     /// Where the next page starts, or `None` if this is the last page.
     pub next: Option<Cursor>,
 }
@@ -74,21 +74,6 @@ impl Table {
         page
     }
 
-    /// Returns, for each bucket of a stripe, a digest of the rows that `wanted` selects. Two nodes compute the
-    /// same digest if they have the same committed versions at the same points.
-    pub fn digests(&self, stripe: usize, wanted: impl Fn(Key<'_>) -> bool) -> Vec<u64> {
-        let mut digests = vec![0_u64; BUCKETS];
-        self.each_row(stripe, |row| {
-            if wanted(row.key()) {
-                let version = row.version ^ -i64::from(row.is_unfinished.get());
-                let digest = mix(version as u64 ^ mix(row.point.into()));
-                let sum = &mut digests[bucket_of(row.point)];
-                *sum = sum.wrapping_add(digest);
-            }
-        });
-        digests
-    }
-
     /// Returns the keys and entries in one stripe that `wanted` selects.
     pub fn rows_of(
         &self,
@@ -103,16 +88,4 @@ impl Table {
         });
         rows
     }
-}
-
-/// Returns the bucket that contains `point`, counted within its stripe.
-pub fn bucket_of(point: u32) -> usize {
-    (point >> 16) as usize % BUCKETS
-}
-
-/// Deterministically mixes the bits of a number, using the finalizer of SplitMix64.
-fn mix(number: u64) -> u64 {
-    let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ number >> 31
 }

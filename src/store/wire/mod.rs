@@ -134,6 +134,17 @@ pub fn from_read_result(result: wire::ReadResult) -> Option<Entry> {
     Some(Entry { version, value })
 }
 
+fn to_buckets(buckets: Vec<usize>) -> Vec<i32> {
+    buckets.into_iter().map(|bucket| bucket as i32).collect()
+}
+
+fn from_buckets(buckets: Vec<i32>) -> Vec<usize> {
+    let buckets = buckets.into_iter();
+    buckets
+        .filter_map(|bucket| bucket.try_into().ok())
+        .collect()
+}
+
 impl From<Page> for wire::Page {
     fn from(page: Page) -> wire::Page {
         let entries = page.entries.into_iter();
@@ -144,7 +155,8 @@ impl From<Page> for wire::Page {
             pairs: Some(pairs),
             next_page: page.next.as_ref().map(Into::into),
             busy: Some(false),
-            same: Some(page.same.iter().map(|bucket| *bucket as i32).collect()),
+            same: Some(to_buckets(page.same)),
+            same_in_range: page.same_in_range.map(to_buckets),
         }
     }
 }
@@ -156,11 +168,11 @@ impl From<Page> for wire::Page {
 pub fn from_page(page: wire::Page) -> Result<Page, DecodeError> {
     let pairs = page.pairs.unwrap_or_default().into_iter();
     let entries = pairs.map(from_key_value);
-    let same = page.same.unwrap_or_default().into_iter();
     Ok(Page {
         entries: entries.collect::<Result<_, _>>()?,
         unfinished: Vec::new(),
-        same: same.filter_map(|bucket| bucket.try_into().ok()).collect(),
+        same: from_buckets(page.same.unwrap_or_default()),
+        same_in_range: page.same_in_range.map(from_buckets),
         next: page.next_page.map(Cursor::try_from).transpose()?,
     })
 }

@@ -9,6 +9,7 @@ use super::{DecodeError, MAX_LISTED_NODES, members};
 use crate::diststore as wire;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
+use crate::store::table::{Cursor, Digests, STRIPES};
 
 /// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
 const MAX_SAVED_NODES: usize = 1_000;
@@ -196,6 +197,30 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
     }
 }
 
+fn to_range_digests(digests: &Digests) -> wire::RangeDigests {
+    let buckets = digests.buckets.iter();
+    let buckets = buckets.map(|(bucket, digest)| (*bucket as i32, *digest as i64));
+    wire::RangeDigests {
+        end_stripe: Some(digests.end as i32),
+        buckets: Some(buckets.collect()),
+    }
+}
+
+fn from_range_digests(range: wire::RangeDigests, cursor: &Cursor) -> Result<Digests, DecodeError> {
+    let end = usize::try_from(range.end_stripe.unwrap_or(0)).unwrap_or(0);
+    // A page for an empty range would not advance the cursor.
+    if end <= cursor.stripe || end > STRIPES {
+        return Err("the digests must end after the cursor's stripe and within the table".into());
+    }
+    // A number outside the table matches no bucket, so it needs no check.
+    let buckets = range.buckets.unwrap_or_default().into_iter();
+    let buckets = buckets.map(|(bucket, digest)| (bucket as usize, digest as u64));
+    Ok(Digests {
+        end,
+        buckets: buckets.collect(),
+    })
+}
+
 impl From<&Pull> for wire::Pull {
     fn from(pull: &Pull) -> wire::Pull {
         wire::Pull {
@@ -205,6 +230,7 @@ impl From<&Pull> for wire::Pull {
             down: Some(pull.down.iter().map(Into::into).collect()),
             cursor: Some((&pull.cursor).into()),
             digests: Some(pull.digests.iter().map(|digest| *digest as i64).collect()),
+            range_digests: pull.range_digests.as_ref().map(to_range_digests),
         }
     }
 }
@@ -214,15 +240,21 @@ impl TryFrom<wire::Pull> for Pull {
 
     fn try_from(pull: wire::Pull) -> Result<Pull, DecodeError> {
         let digests = pull.digests.unwrap_or_default();
+        let cursor = pull
+            .cursor
+            .ok_or("received a pull request without a cursor");
+        let puller = sender(pull.puller)?;
+        let cursor = Cursor::try_from(cursor?)?;
+        let range_digests = pull
+            .range_digests
+            .map(|range| from_range_digests(range, &cursor));
         Ok(Pull {
-            puller: sender(pull.puller)?,
+            puller,
             placement_id: pull.placement_id.unwrap_or(0) as u64,
             read_placement_id: pull.read_placement_id.map(|id| id as u64),
             down: nodes(pull.down.unwrap_or_default())?,
-            cursor: pull
-                .cursor
-                .ok_or("received a pull request without a cursor")?
-                .try_into()?,
+            range_digests: range_digests.transpose()?,
+            cursor,
             digests: digests.into_iter().map(|digest| digest as u64).collect(),
         })
     }

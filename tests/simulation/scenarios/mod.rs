@@ -2,6 +2,7 @@
 
 mod clients;
 mod clocks;
+mod comparisons;
 mod conditions;
 mod connections;
 mod copies;

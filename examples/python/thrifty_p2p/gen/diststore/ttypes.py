@@ -874,6 +874,27 @@ class KeyValue(TBase):
         self.expires_at = expires_at
 
 
+class RangeDigests(TBase):
+    """
+    Digests of the entries that a puller has in consecutive stripes, starting with the stripe of its cursor.
+
+    Attributes:
+     - end_stripe: The stripe after the last one that the digests cover.
+     - buckets: The digest of each bucket that is not empty. A bucket's number is the top 16 bits of its points.
+
+    """
+
+    __slots__ = (
+        'end_stripe',
+        'buckets',
+    )
+
+
+    def __init__(self, end_stripe=None, buckets=None,):
+        self.end_stripe = end_stripe
+        self.buckets = buckets
+
+
 class Pull(TBase):
     """
     A request, during a rebalance, for a page of the keys that the puller replicates.
@@ -885,7 +906,8 @@ class Pull(TBase):
      - down: The processes that the puller considers down.
      - cursor
      - digests: One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
-    digests are sent, the page ends at the end of the stripe.
+    the source compares them, the page ends at the end of the stripe.
+     - range_digests: Replaces `digests` if the source knows this field. The page ends at `end_stripe` at the latest.
 
     """
 
@@ -896,16 +918,18 @@ class Pull(TBase):
         'down',
         'cursor',
         'digests',
+        'range_digests',
     )
 
 
-    def __init__(self, puller=None, placement_id=None, read_placement_id=None, down=None, cursor=None, digests=None,):
+    def __init__(self, puller=None, placement_id=None, read_placement_id=None, down=None, cursor=None, digests=None, range_digests=None,):
         self.puller = puller
         self.placement_id = placement_id
         self.read_placement_id = read_placement_id
         self.down = down
         self.cursor = cursor
         self.digests = digests
+        self.range_digests = range_digests
 
 
 class Page(TBase):
@@ -917,6 +941,7 @@ class Page(TBase):
      - next_page: The cursor for the next page. It is absent in the last page.
      - busy: True if the source is busy with clients. The puller should pause between pages.
      - same: The buckets of the stripe that were left out because their digests match.
+     - same_in_range: Replaces `same`, with the bucket numbers of `RangeDigests`. It is set if `range_digests` were compared.
 
     """
 
@@ -925,14 +950,16 @@ class Page(TBase):
         'next_page',
         'busy',
         'same',
+        'same_in_range',
     )
 
 
-    def __init__(self, pairs=None, next_page=None, busy=None, same=None,):
+    def __init__(self, pairs=None, next_page=None, busy=None, same=None, same_in_range=None,):
         self.pairs = pairs
         self.next_page = next_page
         self.busy = busy
         self.same = same
+        self.same_in_range = same_in_range
 
 
 class RecentWrite(TBase):
@@ -1444,6 +1471,12 @@ KeyValue.thrift_spec = (
     (3, TType.I64, 'version', None, None, ),  # 3
     (4, TType.I64, 'expires_at', None, None, ),  # 4
 )
+all_structs.append(RangeDigests)
+RangeDigests.thrift_spec = (
+    None,  # 0
+    (1, TType.I32, 'end_stripe', None, None, ),  # 1
+    (2, TType.MAP, 'buckets', (TType.I32, None, TType.I64, None, False), None, ),  # 2
+)
 all_structs.append(Pull)
 Pull.thrift_spec = (
     None,  # 0
@@ -1453,6 +1486,7 @@ Pull.thrift_spec = (
     (4, TType.LIST, 'down', (TType.STRUCT, [NodeId, None], False), None, ),  # 4
     (5, TType.STRUCT, 'cursor', [Cursor, None], None, ),  # 5
     (6, TType.LIST, 'digests', (TType.I64, None, False), None, ),  # 6
+    (7, TType.STRUCT, 'range_digests', [RangeDigests, None], None, ),  # 7
 )
 all_structs.append(Page)
 Page.thrift_spec = (
@@ -1461,6 +1495,7 @@ Page.thrift_spec = (
     (2, TType.STRUCT, 'next_page', [Cursor, None], None, ),  # 2
     (3, TType.BOOL, 'busy', None, None, ),  # 3
     (4, TType.LIST, 'same', (TType.I32, None, False), None, ),  # 4
+    (5, TType.LIST, 'same_in_range', (TType.I32, None, False), None, ),  # 5
 )
 all_structs.append(RecentWrite)
 RecentWrite.thrift_spec = (
