@@ -12,6 +12,7 @@ use super::arguments::is_set;
 use super::common::CommonOptions;
 use super::limits::LimitOptions;
 use crate::client::StoreClient;
+use crate::client::liveness::Liveness;
 use crate::client::ring::RingClient;
 use crate::discover::{check_peer, find_peer_of_kind};
 use crate::endpoint::{BindOptions, FIRST_PORT};
@@ -357,10 +358,11 @@ impl ClientOptions {
             connect: CONNECT_TIMEOUT,
             reply,
         };
+        let watched = Liveness::new(&dialer, found).watched_dialer();
         let nodes = until_resolved(CLIENT_NAME_TIMEOUT, || {
             let mut failure = None;
             for peer in found {
-                match check_peer(&dialer, peer, service_type, timeouts) {
+                match check_peer(&watched, peer, service_type, timeouts) {
                     Ok(mut nodes) => {
                         nodes.retain(|node| node != peer);
                         nodes.insert(0, peer.clone());
@@ -375,12 +377,24 @@ impl ClientOptions {
         Ok((dialer, nodes))
     }
 
+    /// Like [`store_nodes`](ClientOptions::store_nodes), but adds the other given peers. The peer that answered
+    /// may not be serving, and its ring may then lack the nodes that are.
+    fn store_nodes_and_peers(&self) -> Result<(Dialer, Vec<Location>), Error> {
+        let (dialer, mut nodes) = self.store_nodes()?;
+        for peer in &self.peers {
+            if !nodes.contains(peer) {
+                nodes.push(peer.clone());
+            }
+        }
+        Ok((dialer, nodes))
+    }
+
     /// Returns a client that calls one store node, and switches to another node if the first one fails.
     ///
     /// # Errors
     /// As for [`store_peer`](ClientOptions::store_peer).
     pub fn store(&self) -> Result<StoreClient, Error> {
-        let (dialer, nodes) = self.store_nodes()?;
+        let (dialer, nodes) = self.store_nodes_and_peers()?;
         Ok(StoreClient::of(dialer, nodes))
     }
 
@@ -389,7 +403,7 @@ impl ClientOptions {
     /// # Errors
     /// As for [`store`](ClientOptions::store). Also fails if the peer is a legacy node.
     pub fn ring(&self) -> Result<RingClient, Error> {
-        let (dialer, peer) = self.store_peer()?;
-        RingClient::of(dialer, &peer)
+        let (dialer, nodes) = self.store_nodes_and_peers()?;
+        RingClient::of_any(dialer, &nodes[0], &nodes[1..])
     }
 }

@@ -30,15 +30,17 @@ pub(super) fn pool(dialer: Dialer, timeouts: Timeouts) -> Pool<NodeConnection> {
     Pool::new(dialer, connection, timeouts)
 }
 
-/// Makes one attempt at each write, and sets `was_sent`. If `was_sent` was already set, the writes are marked
-/// as retries.
+/// Makes one attempt at each write. If `was_sent` is set, the writes are marked as retries.
+///
+/// Sets `was_sent` if this attempt may have taken effect. An error describes only the last message, so the
+/// caller must check `was_sent` before it reports that nothing was written.
 pub(super) fn write(
     pool: &Pool<NodeConnection>,
     location: &Location,
     requests: &[WriteRequest],
     was_sent: &Cell<bool>,
 ) -> Result<Vec<WriteReply>, Error> {
-    let is_retry = was_sent.get() || requests.iter().any(|request| request.is_retry);
+    let was_sent_before = was_sent.get();
     // The clock is fetched in a call of its own, because the pool repeats a call only on a connection that
     // has worked before.
     let clock = pool.call(location, |connection| ask_clock(connection, location));
@@ -49,14 +51,11 @@ pub(super) fn write(
             send(connection, location, requests, was_sent)
         })
     });
-    replies.map_err(|error| {
-        // An exception from the node answers the last attempt, but none before it.
-        let answered = usize::from(matches!(error, Error::Remote(..)));
-        if is_retry || attempts.get() > answered {
-            return error.after_unanswered_attempt(location);
-        }
-        error
-    })
+    // An exception from the node answers the last message, but none before it.
+    if attempts.get() == 1 && matches!(replies, Err(Error::Remote(..))) {
+        was_sent.set(was_sent_before);
+    }
+    replies
 }
 
 fn send(

@@ -20,6 +20,8 @@
 //! may have taken effect even if `may_have_taken_effect` returns false.
 
 mod by_node;
+pub(crate) mod liveness;
+mod refusals;
 pub mod ring;
 mod router;
 pub(crate) mod topology;
@@ -27,10 +29,13 @@ pub(crate) mod unwritten;
 mod values;
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::debug;
 
+use self::liveness::Liveness;
+use self::refusals::is_unavailable;
 use self::values::check_size;
 use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
@@ -57,7 +62,7 @@ const LEGACY_PUT_TIMEOUT: Duration = Duration::from_secs(5);
 const LEGACY_PUT_PAUSE: Duration = Duration::from_millis(10);
 
 /// A client that sends all calls to one node, which forwards each call to the key's primary. If that node
-/// cannot be reached, the client switches to the next node in its list.
+/// cannot be reached, hangs or does not serve, the client switches to the next node in its list.
 ///
 /// A `StoreClient` cannot be shared between threads. Every method blocks, for a limited number of seconds
 /// per node. If the node is a legacy node, the client falls back to the methods of 2009.
@@ -70,6 +75,7 @@ pub struct StoreClient {
     called: Cell<usize>,
     dialer: Dialer,
     pool: Pool<by_node::NodeConnection>,
+    liveness: Arc<Liveness>,
     ids: WriteIds,
     /// True once a node has replied that it does not know the methods added since 2009.
     is_legacy: Cell<bool>,
@@ -84,10 +90,12 @@ impl StoreClient {
     /// Creates a client that starts with the first of `nodes`, which must not be empty. The client makes its
     /// connections with `dialer`, which may hold a TLS identity. It does not connect until the first call.
     pub fn of(dialer: Dialer, nodes: Vec<Location>) -> StoreClient {
+        let liveness = Liveness::new(&dialer, &nodes);
         StoreClient {
             nodes,
             called: Cell::new(0),
-            pool: by_node::pool(dialer.clone(), TIMEOUTS),
+            pool: by_node::pool(liveness.watched_dialer(), TIMEOUTS),
+            liveness,
             dialer,
             ids: WriteIds::default(),
             is_legacy: Cell::new(false),
@@ -240,8 +248,18 @@ impl StoreClient {
         let mut request = WriteRequest::new((key.to_vec(), value), self.ids.next(), time);
         request.condition = if_version.map(Condition::Version);
         let (requests, was_sent) = ([request], Cell::new(false));
-        let mut replies =
-            self.at_any(|node| by_node::write(&self.pool, node, &requests, &was_sent))?;
+        let attempt = |node: &Location| match by_node::write(&self.pool, node, &requests, &was_sent)
+        {
+            // A legacy node cannot take over a retry, so it must count as unreachable.
+            Err(e) if e.is_unknown_method() && was_sent.get() => {
+                Err(e.after_unanswered_attempt(node))
+            }
+            replies => replies,
+        };
+        let mut replies = match self.at_any(attempt) {
+            Err(error) if was_sent.get() => return Err(error.after_unanswered_attempt(self.node())),
+            replies => replies?,
+        };
         let result = replies.pop().and_then(WriteReply::into_result);
         let result = result.unwrap_or_else(|| {
             let reason = format!("the reply has no result; the write {MAY_HAVE_TAKEN_EFFECT}");
@@ -279,16 +297,34 @@ impl StoreClient {
         &self.nodes[self.called.get()]
     }
 
-    /// Calls the current node. If that node is unreachable, tries each of the other nodes in turn.
+    /// Calls the current node. If that node is unreachable or does not serve, tries each of the other nodes in
+    /// turn. If all fail, returns the first refusal, which says more than a missing reply, or else the last error.
     fn at_any<T>(&self, call: impl Fn(&Location) -> Result<T, Error>) -> Result<T, Error> {
-        for _ in 1..self.nodes.len() {
-            match call(self.node()) {
-                Err(e) if e.is_unreachable() => debug!("trying another node: {e}"),
+        let deadline = Instant::now() + CLIENT_TIMEOUT;
+        let (mut untried, mut refusal) = (self.nodes.len(), None);
+        loop {
+            let departures = self.liveness.departures();
+            let error = match call(self.node()) {
+                Err(e) if e.is_unreachable() || is_unavailable(&e) => e,
                 result => return result,
+            };
+            let has_time = Instant::now() < deadline;
+            if has_time && self.liveness.departures() > departures {
+                // The call was cut short because another node serves, and that node may have been tried
+                // already. The node that was left may also just have been slow for a moment.
+                untried = self.nodes.len();
+            } else {
+                untried -= 1;
+            }
+            if untried == 0 || (is_unavailable(&error) && !has_time) {
+                return Err(refusal.unwrap_or(error));
+            }
+            debug!("trying another node: {error}");
+            if is_unavailable(&error) {
+                refusal.get_or_insert(error);
             }
             self.called.set((self.called.get() + 1) % self.nodes.len());
         }
-        call(self.node())
     }
 
     /// Makes a call on a new connection and closes it, because a legacy node serves one connection at a time.

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::by_node;
+use super::refusals::is_unavailable;
 use super::router::Router;
-use super::topology::{Access, Target};
+use super::topology::{Access, KeyBatch, Target};
 use super::unwritten::{Late, Unwritten, WriteResults, existed};
 use super::values::{Conditional, Versioned, check_size};
 use crate::diststore::{KeyPage, KeyRange, ReadResult, TStoreSyncClient};
@@ -66,12 +67,22 @@ impl RingClient {
     /// # Errors
     /// Fails in the same cases as [`connect`](RingClient::connect).
     pub fn of(dialer: Dialer, peer: &Location) -> Result<RingClient, Error> {
-        let router = Arc::new(Router::connect(dialer.clone(), peer)?);
+        RingClient::of_any(dialer, peer, &[])
+    }
+
+    /// Like [`of`](RingClient::of), but asks the `others` for the members if `peer` does not serve.
+    pub(crate) fn of_any(
+        dialer: Dialer,
+        peer: &Location,
+        others: &[Location],
+    ) -> Result<RingClient, Error> {
+        let router = Arc::new(Router::connect(dialer, peer, others)?);
+        let watched = router.liveness.watched_dialer();
         let failed = router.clone();
         let on_failed = move |node: &Location, error: &Error| failed.mark_failed(node, error);
-        let primaries = Arc::new(Pool::new(dialer.clone(), split_client, PRIMARY_TIMEOUTS));
+        let primaries = Arc::new(Pool::new(watched, split_client, PRIMARY_TIMEOUTS));
         Ok(RingClient {
-            reads: router.clone().reader(dialer),
+            reads: router.clone().reader(),
             writes: WriteForwarder::new(primaries, on_failed, |_, _, _| None),
             router,
             ids: WriteIds::default(),
@@ -277,32 +288,66 @@ impl RingClient {
             ..WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO)
         });
         let open = Mutex::new(open.collect::<Vec<_>>());
-        let (results, failure) =
-            self.router
-                .retry_until_done(&keys, Access::Write, size, |batch| {
-                    let mut open = open.lock();
-                    let requests = batch.indexes.iter();
-                    let requests = requests.map(|index| attempt(&mut open[*index], batch.target));
-                    let requests = requests.collect();
-                    drop(open);
-                    self.write_at(batch.target, requests)
-                })?;
-        let open = open.into_inner().into_iter();
-        let until = open.map(|write| write.deadline).max();
+        let call = |batch: &KeyBatch<'_>| self.attempt_batch(&open, batch);
+        let done = self
+            .router
+            .retry_until_done(&keys, Access::Write, size, call);
+        let open = open.into_inner();
+        let was_sent = open.iter().any(|write| write.sent_to != SentTo::Nobody);
+        let (results, failure) = done.map_err(|error| match &error {
+            Error::Remote(node, _) if was_sent && is_unavailable(&error) => {
+                let node = node.clone();
+                error.after_unanswered_attempt(&node)
+            }
+            _ => error,
+        })?;
+        let until = open.iter().map(|write| write.deadline).max();
         Ok((results, until.unwrap_or_else(Instant::now), failure))
     }
 
-    /// Makes one attempt at each write. The result is `None` for a write that must be retried.
+    /// Makes one attempt at the writes of `batch`, and records in `open` where they may have arrived.
+    fn attempt_batch(
+        &self,
+        open: &Mutex<Vec<WriteRequest>>,
+        batch: &KeyBatch<'_>,
+    ) -> Result<Vec<Option<Result<WriteOutcome, Error>>>, Error> {
+        let mut requests = Vec::with_capacity(batch.indexes.len());
+        let mut writes = open.lock();
+        for index in &batch.indexes {
+            requests.push(attempt(&mut writes[*index], batch.target));
+        }
+        drop(writes);
+        let is_retry = requests.iter().any(|request| request.is_retry);
+        let was_sent = Cell::new(false);
+        let error = match self.write_at(batch.target, requests, &was_sent) {
+            Ok(results) => return Ok(results),
+            Err(error) => error,
+        };
+        let is_in_doubt = is_retry || was_sent.get();
+        if !is_unavailable(&error) && is_in_doubt {
+            return Err(error.after_unanswered_attempt(batch.target.location()));
+        }
+        if is_unavailable(&error) && !is_in_doubt {
+            // No node has executed these writes, so a refusal of their next attempt is definite too.
+            let mut writes = open.lock();
+            for index in &batch.indexes {
+                writes[*index].sent_to = SentTo::Nobody;
+            }
+        }
+        Err(error)
+    }
+
+    /// Sends writes to `target`. The result is `None` for a write that must be retried.
     fn write_at(
         &self,
         target: Target<'_>,
         requests: Vec<WriteRequest>,
+        was_sent: &Cell<bool>,
     ) -> Result<Vec<Option<Result<WriteOutcome, Error>>>, Error> {
         let replies = match target {
             Target::Primary(_) => self.writes.send(requests),
             Target::Proxy(node) => {
-                let replies =
-                    by_node::write(&self.router.proxies, node, &requests, &Cell::new(false))?;
+                let replies = by_node::write(&self.router.proxies, node, &requests, was_sent)?;
                 replies.into_iter().map(Some).collect()
             }
         };
@@ -364,7 +409,7 @@ impl Network for RingClient {
         member: &Location,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        self.router.primaries.call(member, body)
+        self.router.members.call(member, body)
     }
 }
 

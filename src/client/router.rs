@@ -2,7 +2,7 @@
 //!
 //! The router refreshes the topology every second, and whenever a call shows that it is out of date. One of
 //! the calling threads does the refresh, while the other threads keep using the cached topology. A node that
-//! could not be reached is avoided for one second.
+//! could not be reached is avoided for one second. [`Liveness`] ends a call to a node that hangs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +11,8 @@ use std::time::Duration;
 use log::debug;
 
 use super::by_node;
+use super::liveness::Liveness;
+use super::refusals::{Refusals, is_unavailable};
 use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE, Target, Topology};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
@@ -48,8 +50,11 @@ const PARALLEL: usize = 8;
 
 /// Holds a client's connections to the nodes, and its view of the cluster.
 pub struct Router {
-    pub primaries: Pool<Client>,
+    primaries: Pool<Client>,
     pub proxies: Pool<by_node::NodeConnection>,
+    /// For calls that only one particular node can answer, and that therefore wait for their whole timeout.
+    pub members: Pool<Client>,
+    pub liveness: Arc<Liveness>,
     known: Mutex<Known>,
 }
 
@@ -85,14 +90,19 @@ impl Known {
 }
 
 impl Router {
-    /// Creates a router for the cluster that `peer` belongs to, and fetches the topology.
+    /// Creates a router for the cluster that `peer` belongs to, and fetches the topology. If `peer` does not
+    /// serve, the topology comes from one of the `others`.
     ///
     /// # Errors
-    /// Fails if the peer cannot be reached, keeps refusing the call, or does not know the method.
-    pub fn connect(dialer: Dialer, peer: &Location) -> Result<Router, Error> {
+    /// Fails if the peer does not know the method, or if no node provides the topology.
+    pub fn connect(dialer: Dialer, peer: &Location, others: &[Location]) -> Result<Router, Error> {
+        let liveness = Liveness::new(&dialer, others);
+        let watched = liveness.watched_dialer();
         let router = Router {
-            primaries: Pool::new(dialer.clone(), StoreSyncClient::new, PRIMARY_TIMEOUTS),
-            proxies: by_node::pool(dialer, PROXY_TIMEOUTS),
+            primaries: Pool::new(watched.clone(), StoreSyncClient::new, PRIMARY_TIMEOUTS),
+            proxies: by_node::pool(watched, PROXY_TIMEOUTS),
+            members: Pool::new(dialer, StoreSyncClient::new, PRIMARY_TIMEOUTS),
+            liveness,
             known: Mutex::new(Known {
                 topology: Arc::new(Topology::unknown(peer.clone())),
                 stale_at: Instant::now(),
@@ -100,20 +110,29 @@ impl Router {
             }),
         };
         let deadline = Instant::now() + JOIN_TIMEOUT;
-        loop {
-            match router.ask(peer) {
-                Ok(topology) => break router.adopt(topology),
-                Err(e) if !e.is_refused() || Instant::now() > deadline => return Err(e),
-                // The peer refuses the call while it is still joining its cluster.
-                Err(_) => thread::sleep(jittered(RETRY_PAUSE)),
+        let topology = loop {
+            let error = match router.ask(peer) {
+                Ok(topology) => break topology,
+                Err(e) if e.is_refused() || e.is_unreachable() => e,
+                Err(e) => return Err(e),
+            };
+            if let Some(topology) = others.iter().find_map(|node| router.ask(node).ok()) {
+                break topology;
             }
-        }
+            if !error.is_refused() || Instant::now() > deadline {
+                return Err(error);
+            }
+            // The peer refuses the call while it is still joining its cluster.
+            thread::sleep(jittered(RETRY_PAUSE));
+        };
+        router.adopt(topology);
         Ok(router)
     }
 
     /// Returns a batcher that reads keys from their primaries, and combines the reads of several threads into
     /// one call. The caller must retry any read that gets no result.
-    pub fn reader(self: Arc<Router>, dialer: Dialer) -> Batcher<Vec<u8>, ReadResult> {
+    pub fn reader(self: Arc<Router>) -> Batcher<Vec<u8>, ReadResult> {
+        let dialer = self.liveness.watched_dialer();
         let pool = Pool::new(dialer, split_client, PRIMARY_TIMEOUTS);
         let call = move |primary: &Location, keys: &[Vec<u8>], on_sent: &dyn Fn()| {
             let results = pool.call(primary, |client| {
@@ -159,7 +178,7 @@ impl Router {
     /// and returns the results for its keys in order. It may return fewer results than there are keys.
     ///
     /// # Errors
-    /// Fails if a node refuses a whole batch.
+    /// Fails if a node refuses a whole batch. If the node is merely unavailable, the other nodes are tried first.
     pub fn retry_until_done<T: Send>(
         &self,
         keys: &[Key<'_>],
@@ -168,10 +187,12 @@ impl Router {
         call: impl Fn(&KeyBatch<'_>) -> Result<Vec<Option<T>>, Error> + Sync,
     ) -> Result<(Vec<Option<T>>, Option<Error>), Error> {
         let (mut deadline, mut failure) = (Instant::now() + CLIENT_TIMEOUT, None);
+        let mut refusals = Refusals::default();
         let attempt = |results: &mut [Option<T>]| {
             let topology = self.topology();
             let open = (0..keys.len()).filter(|index| results[*index].is_none());
-            let batches = topology.batches(keys, open, access, &size, &self.failed());
+            let avoided = refusals.avoided(self.failed());
+            let batches = topology.batches(keys, open, access, &size, &avoided);
             failure = None;
             for (batch, reply) in parallel_map(&batches, PARALLEL, |batch| (batch, call(batch))) {
                 match reply {
@@ -182,6 +203,7 @@ impl Router {
                     // The topology may list a legacy node as a store member until some node has called it.
                     Err(e) if e.is_unreachable() || e.is_unknown_method() => {
                         self.mark_failed(batch.target.location(), &e);
+                        refusals.add_unreachable(batch.target.location());
                         failure = Some(match access {
                             Access::Read => e,
                             // The caller gets this error only after many attempts, and any of them may
@@ -189,8 +211,17 @@ impl Router {
                             Access::Write => e.after_unanswered_attempt(batch.target.location()),
                         });
                     }
+                    Err(e) if is_unavailable(&e) => {
+                        refusals.add_refusal(batch.target.location(), e);
+                    }
                     Err(e) => return Err(e),
                 }
+            }
+            if results.iter().any(Option::is_none)
+                && refusals.has_tried_all(topology.nodes())
+                && let Some(refusal) = refusals.take_first()
+            {
+                return Err(refusal);
             }
             Ok(())
         };
@@ -205,6 +236,10 @@ impl Router {
             }
             true
         })?;
+        // A refusal says nothing about the other attempts of a write, so it can only explain a late read.
+        if matches!(access, Access::Read) {
+            failure = refusals.take_first().or(failure);
+        }
         let is_late = results.iter().any(Option::is_none);
         let failure = is_late.then(|| failure.unwrap_or_else(|| self.no_primary()));
         Ok((results, failure))
@@ -241,7 +276,8 @@ impl Router {
         let failed = self.failed();
         let mut other = None;
         // A node that is keeping another thread waiting may be hung, so it is asked last.
-        let (mut nodes, slow) = (topology.nodes().to_vec(), self.primaries.slow(SLOW_CALL));
+        let mut nodes: Vec<Location> = topology.candidates().cloned().collect();
+        let slow = self.primaries.slow(SLOW_CALL);
         nodes.sort_by_key(|node| slow.contains(node));
         for node in nodes.iter().filter(|node| !failed.contains(node)) {
             match self.ask(node) {
@@ -283,10 +319,11 @@ impl Router {
 
     fn ask(&self, node: &Location) -> Result<Topology, Error> {
         let reply = self.primaries.call(node, TStoreSyncClient::topology)?;
-        Ok(Topology::from_wire(reply, &self.known().topology))
+        Ok(Topology::from_wire(reply, &self.known().topology).sent_by(node))
     }
 
     fn adopt(&self, topology: Topology) {
+        self.liveness.set_nodes(topology.nodes());
         let mut known = self.known();
         known.topology = Arc::new(topology);
         known.stale_at = Instant::now() + MAX_AGE;

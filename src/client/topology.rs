@@ -26,6 +26,8 @@ pub struct Topology {
     /// All nodes that can be called, in sorted order. It is never empty: if a reply lists no members, the
     /// nodes of the previous topology are kept.
     nodes: Vec<Location>,
+    /// The member that sent this topology, and that was therefore serving at the time.
+    contact: Option<Location>,
     /// True if every call must be forwarded by a node, because the ring has legacy nodes or is still unknown.
     is_routed_by_nodes: bool,
     /// The cluster's service type and id. Empty until a node has replied.
@@ -68,6 +70,7 @@ impl Topology {
             placement: Placement::new([]),
             read_placement: None,
             nodes: vec![node],
+            contact: None,
             is_routed_by_nodes: true,
             network: String::new(),
         }
@@ -86,9 +89,26 @@ impl Topology {
             placement: Placement::new(members),
             read_placement: (!readers.is_empty()).then(|| Placement::new(readers)),
             nodes,
+            contact: None,
             is_routed_by_nodes: reply.has_legacy.unwrap_or(false),
             network: reply.network.unwrap_or_default(),
         }
+    }
+
+    /// Records that `node` sent this topology.
+    pub fn sent_by(mut self, node: &Location) -> Topology {
+        if self.nodes.contains(node) {
+            self.contact = Some(node.clone());
+        }
+        self
+    }
+
+    /// Returns all nodes that can be called, starting with the node that sent this topology.
+    pub fn candidates(&self) -> impl Iterator<Item = &Location> {
+        let is_other = |node: &&Location| self.contact.as_ref() != Some(*node);
+        self.contact
+            .iter()
+            .chain(self.nodes.iter().filter(is_other))
     }
 
     /// Returns true if both topologies may describe the same cluster.
@@ -107,15 +127,16 @@ impl Topology {
     }
 
     /// Returns the node to call for `key`. This is the key's primary, or another node if the primary has
-    /// failed or is unknown. If all nodes have failed, it is the first node.
+    /// failed or is unknown. If all nodes have failed, it is the node that comes first in `failed`.
     pub fn target(&self, key: Key<'_>, access: Access, failed: &[Location]) -> Target<'_> {
         let is_callable = |location: &Location| !failed.contains(location);
         let primary = self.primary(key, access);
         if let Some(primary) = primary.filter(|node| is_callable(&node.location)) {
             return Target::Primary(primary);
         }
-        let mut nodes = self.nodes.iter();
-        let proxy = nodes.find(|location| is_callable(location));
+        // A node that has not failed has no position, and `None` sorts first.
+        let position = |node: &&Location| failed.iter().position(|failed| failed == *node);
+        let proxy = self.candidates().min_by_key(position);
         Target::Proxy(proxy.unwrap_or(&self.nodes[0]))
     }
 

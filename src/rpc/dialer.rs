@@ -17,6 +17,7 @@ use crate::retry::until_resolved;
 use crate::rpc::message::client_protocols;
 use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::Identity;
+use crate::rpc::watch::Watcher;
 use crate::sys::{Instant, Mutex, MutexGuard, TcpStream};
 
 pub use crate::rpc::message::{Input, Output, limits};
@@ -84,6 +85,7 @@ pub struct Dialer {
     identity: Option<Identity>,
     /// Shared between the node, which adds and removes detours, and the pools, which use them.
     detours: Arc<Mutex<Detours>>,
+    watcher: Option<Watcher>,
 }
 
 /// Maps each peer that this node cannot reach directly to a member that can reach it. Pools open new
@@ -96,6 +98,18 @@ impl Dialer {
         Dialer {
             identity,
             ..Dialer::default()
+        }
+    }
+
+    /// Returns a dialer whose blocked calls regularly pass their peer and the time that they have waited to
+    /// `should_leave`. If it returns true, the call fails as if it had timed out.
+    pub(crate) fn watched(
+        &self,
+        should_leave: impl Fn(&Location, Duration) -> bool + Send + Sync + 'static,
+    ) -> Dialer {
+        Dialer {
+            watcher: Some(Watcher(Arc::new(should_leave))),
+            ..self.clone()
         }
     }
 
@@ -158,15 +172,18 @@ impl Dialer {
     }
 
     /// Works like [`open`](Dialer::open), but tunnels through another node while the link to `location`
-    /// is cut.
+    /// is cut. A direct connection is passed to `before_handshake` as soon as the peer's host has accepted it.
     pub(super) fn open_by_detour(
         &self,
         timeouts: Timeouts,
         location: &Location,
+        before_handshake: impl FnOnce(&Arc<TcpStream>),
     ) -> Result<Stream, Error> {
         let via = self.detours().get(location).cloned();
         let Some(via) = via else {
-            return self.open(timeouts, location);
+            let stream = self.open_plain(timeouts, location)?;
+            before_handshake(&stream.tcp);
+            return self.handshake(stream, timeouts, location);
         };
         let stream = self.open(timeouts, &via)?;
         let (input, output) = client_protocols(stream.clone(), timeouts.reply);
@@ -181,13 +198,32 @@ impl Dialer {
 
     /// Opens a connection and makes the handshake, if there is an identity.
     pub(crate) fn open(&self, timeouts: Timeouts, location: &Location) -> Result<Stream, Error> {
-        let tcp = Arc::new(connect(timeouts, location)?);
-        let Some(identity) = &self.identity else {
-            return Ok(Stream { tcp, tls: None });
-        };
-        let tls = identity.connect(tcp.clone(), timeouts.reply);
-        let tls = Some(tls.map_err(|e| Error::of_handshake(location, e))?);
-        Ok(Stream { tcp, tls })
+        let stream = self.open_plain(timeouts, location)?;
+        self.handshake(stream, timeouts, location)
+    }
+
+    fn open_plain(&self, timeouts: Timeouts, location: &Location) -> Result<Stream, Error> {
+        let started = Instant::now();
+        let mut stream = Stream::new(Arc::new(connect(timeouts, location)?), None);
+        if let Some(watcher) = &self.watcher {
+            let watch = watcher.watch(&stream.tcp, location, started.elapsed(), timeouts.reply);
+            stream.watch = Some(watch.map_err(|e| Error::of_connect(location, e))?);
+        }
+        Ok(stream)
+    }
+
+    /// Starts TLS on a new connection, if there is an identity.
+    fn handshake(
+        &self,
+        mut stream: Stream,
+        timeouts: Timeouts,
+        location: &Location,
+    ) -> Result<Stream, Error> {
+        if let Some(identity) = &self.identity {
+            let tls = identity.connect(stream.tcp.clone(), timeouts.reply, stream.watch.clone());
+            stream.tls = Some(tls.map_err(|e| Error::of_handshake(location, e))?);
+        }
+        Ok(stream)
     }
 }
 

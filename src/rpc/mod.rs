@@ -16,7 +16,7 @@
 //! chooses which connections to close when there are too many. At the lower levels, `message` limits
 //! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
 //! adds deadlines to TCP. While the direct link to a peer is cut, pools reach the peer through another
-//! member (`tunnel`).
+//! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout.
 
 #[doc(hidden)]
 pub mod batcher;
@@ -36,3 +36,4 @@ pub(crate) mod stream;
 mod timed;
 pub mod tls;
 pub(crate) mod tunnel;
+mod watch;

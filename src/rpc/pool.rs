@@ -197,9 +197,36 @@ impl<C> Pool<C> {
     }
 
     fn open(&self, location: &Location) -> Result<PooledConnection<C>, Error> {
-        let connection = self.dialer.open_by_detour(self.timeouts, location)?;
+        // A process that hangs still accepts connections, and the caller then waits in the TLS handshake. That
+        // wait must count as a call in progress, or `slow` would not report it and `close_all` would not end it.
+        let mut listed = None;
+        let opened = self.dialer.open_by_detour(self.timeouts, location, |tcp| {
+            self.add_busy(location, tcp);
+            listed = Some(tcp.clone());
+        });
+        match (&opened, &listed) {
+            (Ok(tunnel), None) => self.add_busy(location, &tunnel.tcp),
+            (Err(_), Some(tcp)) => {
+                if let Some(connections) = self.connections.lock().get_mut(location) {
+                    connections.busy.retain(|(busy, _)| !Arc::ptr_eq(busy, tcp));
+                }
+            }
+            _ => (),
+        }
+        let connection = opened?;
         let stream = connection.tcp.clone();
         let (input, output) = client_protocols(connection, self.timeouts.reply);
+        Ok(PooledConnection {
+            location: location.clone(),
+            client: (self.client)(input, output),
+            stream,
+            is_reused: false,
+            idle_since: Instant::now(),
+        })
+    }
+
+    /// Records that a call to `location` starts on a new connection.
+    fn add_busy(&self, location: &Location, stream: &Arc<TcpStream>) {
         let (now, mut all) = (Instant::now(), self.connections.lock());
         if !all.contains_key(location) {
             // Keeps the map from growing with every peer that was ever called.
@@ -213,13 +240,6 @@ impl<C> Pool<C> {
             busy: Vec::new(),
         });
         connections.busy.push((stream.clone(), now));
-        Ok(PooledConnection {
-            location: location.clone(),
-            client: (self.client)(input, output),
-            stream,
-            is_reused: false,
-            idle_since: now,
-        })
     }
 }
 

@@ -147,7 +147,7 @@ mod tests {
         let (stream, _) = listener.accept().unwrap();
         let (tcp, tls) = (Arc::new(crate::sys::TcpStream::Real(stream)), None);
         tcp.set_write_timeout(Some(timeout)).unwrap();
-        (DeferredReplies::new(Stream { tcp, tls }, timeout), peer)
+        (DeferredReplies::new(Stream::new(tcp, tls), timeout), peer)
     }
 
     fn defer(replies: &DeferredReplies) -> Responder {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::rpc::timed::{Timed, name_timeout};
 use crate::rpc::tls::stream::TlsStream;
+use crate::rpc::watch::Watch;
 use crate::sys::{TcpStream, send_now};
 
 /// Both directions of a connection. Clones are the same connection.
@@ -16,9 +17,17 @@ pub(crate) struct Stream {
     pub tcp: Arc<TcpStream>,
     /// TLS over it, if the connection uses that.
     pub tls: Option<Arc<TlsStream>>,
+    /// Ends a blocked read or write early, if the connection is watched.
+    pub watch: Option<Arc<Watch>>,
 }
 
 impl Stream {
+    /// Creates a stream that is not watched.
+    pub(crate) fn new(tcp: Arc<TcpStream>, tls: Option<Arc<TlsStream>>) -> Stream {
+        let watch = None;
+        Stream { tcp, tls, watch }
+    }
+
     /// Returns true if the peer is on this host, which means that it connected over loopback or from
     /// the same address that it connected to.
     pub(crate) fn is_local(&self) -> bool {
@@ -34,7 +43,7 @@ impl Stream {
             None => match &bytes[send_now(&self.tcp, bytes)?..] {
                 // The kernel accepts most messages at once, and this path avoids reading the clock.
                 [] => Ok(()),
-                rest => Timed::new(&self.tcp, timeout).write_all(rest),
+                rest => Timed::watched(&self.tcp, timeout, self.watch.as_deref()).write_all(rest),
             },
             Some(tls) => tls.write_all(bytes, timeout),
         }
@@ -42,11 +51,14 @@ impl Stream {
 }
 
 impl Read for Stream {
-    /// Reads what is available. Blocks for the TCP stream's read timeout.
+    /// Reads what is available. Blocks for the TCP stream's read timeout, or for the timeout of its watch.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match &self.tls {
-            None => (&*self.tcp).read(buffer).map_err(name_timeout),
-            Some(tls) => tls.read(buffer),
+        match (&self.tls, self.watch.as_deref()) {
+            (Some(tls), _) => tls.read(buffer),
+            (None, None) => (&*self.tcp).read(buffer).map_err(name_timeout),
+            (None, Some(watch)) => {
+                Timed::watched(&self.tcp, watch.timeout, Some(watch)).read(buffer)
+            }
         }
     }
 }

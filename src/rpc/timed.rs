@@ -4,6 +4,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::Shutdown;
 use std::time::Duration;
 
+use crate::rpc::watch::Watch;
 use crate::sys::{Instant, TcpStream};
 
 /// The most bytes that [`linger`] reads. This is more than the largest message.
@@ -13,14 +14,27 @@ const MAX_LINGER: u64 = 20 * 1024 * 1024;
 /// the deadline by up to the stream's own timeout.
 pub(super) struct Timed<'a> {
     tcp: &'a TcpStream,
+    started: Instant,
     deadline: Instant,
+    watch: Option<&'a Watch>,
 }
 
-impl Timed<'_> {
+impl<'a> Timed<'a> {
     /// Wraps the stream with a deadline that is `time` from now.
-    pub fn new(tcp: &TcpStream, time: Duration) -> Timed<'_> {
-        let deadline = Instant::now() + time;
-        Timed { tcp, deadline }
+    pub fn new(tcp: &'a TcpStream, time: Duration) -> Timed<'a> {
+        Timed::watched(tcp, time, None)
+    }
+
+    /// Works like [`Timed::new`]. With a watch, an operation outlasts the stream's own timeout until the
+    /// watch says to give up.
+    pub fn watched(tcp: &'a TcpStream, time: Duration, watch: Option<&'a Watch>) -> Timed<'a> {
+        let started = Instant::now();
+        Timed {
+            tcp,
+            started,
+            deadline: started + time,
+            watch,
+        }
     }
 
     /// Waits for the first bytes, and returns true if the peer closes the connection without sending
@@ -33,12 +47,21 @@ impl Timed<'_> {
     /// Performs one read or write, and retries if a signal interrupts it.
     fn transfer(&self, mut once: impl FnMut(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
         while Instant::now() <= self.deadline {
-            match once(self.tcp) {
+            match once(self.tcp).map_err(name_timeout) {
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => (),
-                done => return done.map_err(name_timeout),
+                Err(e) if e.kind() == io::ErrorKind::TimedOut && self.keeps_waiting() => (),
+                done => return done,
             }
         }
         Err(timed_out())
+    }
+
+    /// Returns true if an operation should be repeated after the stream's own timeout has expired.
+    fn keeps_waiting(&self) -> bool {
+        let Some(watch) = self.watch else {
+            return false;
+        };
+        Instant::now() < self.deadline && !watch.should_leave(self.started.elapsed())
     }
 }
 

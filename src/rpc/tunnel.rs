@@ -103,10 +103,7 @@ mod tests {
     }
 
     fn plain(stream: TcpStream) -> Stream {
-        Stream {
-            tcp: Arc::new(crate::sys::TcpStream::Real(stream)),
-            tls: None,
-        }
+        Stream::new(Arc::new(crate::sys::TcpStream::Real(stream)), None)
     }
 
     /// Sends bytes into one end, and expects them at the other.

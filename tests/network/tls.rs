@@ -25,7 +25,8 @@ use thrifty_p2p::endpoint::{BindOptions, Endpoint};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::handler::{BaseHandler, serve_base};
 use thrifty_p2p::locator::{BaseSyncClient, BaseSyncProcessor, TBaseSyncClient};
-use thrifty_p2p::rpc::dialer::call;
+use thrifty_p2p::rpc::dialer::{Timeouts, call};
+use thrifty_p2p::rpc::pool::Pool;
 
 /// Waits until the node logs that it has closed a connection for this reason, and checks that the
 /// line names the peer.
@@ -391,4 +392,25 @@ fn a_slow_handshake_closes_its_connection_and_delays_no_other() {
     let stopped = dialer.call(BaseSyncClient::new, &location, |peer| peer.die());
     stopped.unwrap();
     serving.join().unwrap().unwrap();
+}
+
+#[test]
+fn a_pool_reports_and_ends_a_handshake_with_a_peer_that_hangs() {
+    // The kernel accepts the connection, and nobody ever answers.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let peer = listener.local_addr().unwrap().into();
+    let timeouts = Timeouts {
+        connect: SOON,
+        reply: SOON * 3,
+    };
+    let pool = Pool::new(Certificates::new().dialer(), BaseSyncClient::new, timeouts);
+    thread::scope(|scope| {
+        let call = scope.spawn(|| pool.call(&peer, |client| client.ping()));
+        eventually("the call is slow", SOON, || {
+            !pool.slow(Duration::ZERO).is_empty()
+        });
+        pool.close_all(&peer);
+        eventually("the call has ended", SOON, || call.is_finished());
+        assert!(call.join().unwrap().unwrap_err().is_unreachable());
+    });
 }

@@ -42,10 +42,14 @@ class Liveness:
         return leaves
 
     def _one_serves(self, nodes: list[str], serves: Probe, timeout: float) -> bool:
-        """Probes one node after another, and starts no further probe after `timeout`."""
+        """Probes one node after another, and starts no further probe after `timeout`.
+
+        A node must pass within half of `timeout`. Otherwise chance would decide whenever the client's own
+        link is so congested that all probes take about as long as the timeout.
+        """
         deadline = now() + timeout
         for _ in nodes:
-            if serves(nodes[self._witness % len(nodes)], timeout):
+            if serves(nodes[self._witness % len(nodes)], timeout / 2):
                 return True
             self._witness += 1
             if now() >= deadline:

@@ -86,7 +86,7 @@ impl Connection {
         tcp.set_read_timeout(Some(limits.read_timeout()))?;
         tcp.set_write_timeout(Some(limits.message_timeout))?;
         let tcp = tcp.clone();
-        Ok(Some(Stream { tcp, tls }))
+        Ok(Some(Stream::new(tcp, tls)))
     }
 
     /// Records that a call was served, which resets the connection's age for eviction.

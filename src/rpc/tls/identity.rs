@@ -43,6 +43,7 @@ use crate::plural::counted;
 use crate::rpc::timed::Timed;
 use crate::rpc::tls::errors::certificate_problem;
 use crate::rpc::tls::stream::TlsStream;
+use crate::rpc::watch::Watch;
 use crate::sys::{Instant, Mutex, TcpStream};
 
 /// One day.
@@ -142,10 +143,11 @@ impl Identity {
         &self,
         tcp: Arc<TcpStream>,
         timeout: Duration,
+        watch: Option<Arc<Watch>>,
     ) -> io::Result<Arc<TlsStream>> {
         let name = ServerName::from(tcp.peer_addr()?.ip());
         let tls = ClientConnection::new(self.client.clone(), name).map_err(io::Error::other)?;
-        TlsStream::handshake(tcp, tls.into(), timeout, timeout)
+        TlsStream::handshake(tcp, tls.into(), timeout, timeout, watch)
     }
 
     /// Performs the server side of the handshake. Returns `None` if the peer closed the connection
@@ -161,7 +163,7 @@ impl Identity {
             return Ok(None);
         }
         let tls = ServerConnection::new(self.server.clone()).map_err(io::Error::other)?;
-        TlsStream::handshake(tcp, tls.into(), timeout, record_timeout).map(Some)
+        TlsStream::handshake(tcp, tls.into(), timeout, record_timeout, None).map(Some)
     }
 }
 

@@ -20,6 +20,7 @@ use rustls::Connection;
 
 use crate::rpc::timed::{Timed, linger};
 use crate::rpc::tls::errors::describe;
+use crate::rpc::watch::Watch;
 use crate::sys::{Mutex, TcpStream};
 
 /// How long a rejected peer may take to read the alert.
@@ -32,6 +33,7 @@ pub(crate) struct TlsStream {
     tls: Mutex<Connection>,
     /// How long one record may take to arrive.
     record_timeout: Duration,
+    watch: Option<Arc<Watch>>,
 }
 
 impl TlsStream {
@@ -45,8 +47,9 @@ impl TlsStream {
         mut tls: Connection,
         timeout: Duration,
         record_timeout: Duration,
+        watch: Option<Arc<Watch>>,
     ) -> io::Result<Arc<TlsStream>> {
-        if let Err(e) = tls.complete_io(&mut Timed::new(&tcp, timeout)) {
+        if let Err(e) = tls.complete_io(&mut Timed::watched(&tcp, timeout, watch.as_deref())) {
             if e.kind() == io::ErrorKind::InvalidData {
                 // The peer was sent an alert. Give it time to read the alert before the connection
                 // closes.
@@ -58,13 +61,14 @@ impl TlsStream {
             tcp,
             tls: Mutex::new(tls),
             record_timeout,
+            watch,
         }))
     }
 
     /// Reads what is available. Blocks for the TCP stream's read timeout.
     pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut tls = self.tls.lock();
-        let mut tcp = Timed::new(&self.tcp, self.record_timeout);
+        let mut tcp = Timed::watched(&self.tcp, self.record_timeout, self.watch.as_deref());
         loop {
             match tls.reader().read(buffer) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => (),
@@ -78,7 +82,7 @@ impl TlsStream {
     /// Writes all of `bytes` within `timeout` in total.
     pub(crate) fn write_all(&self, mut bytes: &[u8], timeout: Duration) -> io::Result<()> {
         let mut tls = self.tls.lock();
-        let mut tcp = Timed::new(&self.tcp, timeout);
+        let mut tcp = Timed::watched(&self.tcp, timeout, self.watch.as_deref());
         while !bytes.is_empty() || tls.wants_write() {
             // rustls takes as much as its buffer has room for.
             let taken = tls.writer().write(bytes)?;

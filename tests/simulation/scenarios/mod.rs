@@ -1,5 +1,6 @@
 //! The scenarios. Each test is one, and runs under several seeds.
 
+mod client_failover;
 mod clients;
 mod clocks;
 mod comparisons;
