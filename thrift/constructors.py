@@ -18,19 +18,23 @@ CONSTRUCTOR = re.compile(
 )
 
 
-def released_counts() -> dict[str, int]:
-    """Returns the number of arguments of each released `new`, by the name of its struct."""
+def released_constructors() -> dict[str, tuple[int, str]]:
+    """Returns the number of arguments of each released `new` and its last argument, by the name of its struct."""
     lines = Path(__file__).with_suffix(".txt").read_text().splitlines()
     rows = (line.split() for line in lines if line and not line.startswith("#"))
-    return {struct: int(count) for struct, count in rows}
+    return {struct: (int(count), last) for struct, count, last in rows}
 
 
-def shorten(constructor: re.Match[str], counts: dict[str, int]) -> str:
+def shorten(constructor: re.Match[str], released: dict[str, tuple[int, str]]) -> str:
     """Returns the code of a `new` function without the arguments that were added after its release."""
     struct = constructor["struct"]
     arguments = constructor["arguments"].split(", ")
-    count = counts.get(struct, len(arguments))
-    if count >= len(arguments):
+    if struct not in released:
+        return constructor[0]
+    count, last = released[struct]
+    if not arguments[count - 1].startswith(f"{last}: "):
+        sys.exit(f"a new field of {struct} must have a higher id than {last}, or the arguments of `new` would change")
+    if count == len(arguments):
         return constructor[0]
 
     fields = constructor["fields"]
@@ -48,9 +52,9 @@ def shorten(constructor: re.Match[str], counts: dict[str, int]) -> str:
 
 
 def main(*files: str) -> None:
-    counts = released_counts()
+    released = released_constructors()
     for path in map(Path, files):
-        path.write_text(CONSTRUCTOR.sub(lambda found: shorten(found, counts), path.read_text()))
+        path.write_text(CONSTRUCTOR.sub(lambda found: shorten(found, released), path.read_text()))
 
 
 if __name__ == "__main__":

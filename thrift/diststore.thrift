@@ -290,14 +290,14 @@ struct NodeStats {
     16: optional string program,
     /** The members that the node is waiting for while the whole cluster restarts from disk. */
     17: list<locator.Location> missing,
-    /** The members that are out of service, as ADDRESS:PORT, each with a description of its fault. */
-    18: optional map<string, string> out_of_service,
-    /** A fault that its peers have found in this node. The node stays in service if it is needed. */
-    19: optional string fault,
-    /** The members that are currently holding up this node's writes. */
-    20: optional list<locator.Location> stalled_by,
     /** If the node's disk is full, the reason with which it refuses writes. */
     30: optional string full_disk,
+    /** The members that are out of service, as ADDRESS:PORT, each with a description of its fault. */
+    31: optional map<string, string> out_of_service,
+    /** A fault that its peers have found in this node. The node stays in service if it is needed. */
+    32: optional string fault,
+    /** The members that are currently holding up this node's writes. */
+    33: optional list<locator.Location> stalled_by,
 }
 
 /** What one node holds for a key. */

@@ -1819,18 +1819,18 @@ pub struct NodeStats {
   pub program: Option<String>,
   /// The members that the node is waiting for while the whole cluster restarts from disk.
   pub missing: Option<Vec<locator::Location>>,
+  /// If the node's disk is full, the reason with which it refuses writes.
+  pub full_disk: Option<String>,
   /// The members that are out of service, as ADDRESS:PORT, each with a description of its fault.
   pub out_of_service: Option<BTreeMap<String, String>>,
   /// A fault that its peers have found in this node. The node stays in service if it is needed.
   pub fault: Option<String>,
   /// The members that are currently holding up this node's writes.
   pub stalled_by: Option<Vec<locator::Location>>,
-  /// If the node's disk is full, the reason with which it refuses writes.
-  pub full_disk: Option<String>,
 }
 
 impl NodeStats {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, out_of_service: F18) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F18: Into<Option<BTreeMap<String, String>>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>> {
     NodeStats {
       keys: keys.into(),
       primary_keys: primary_keys.into(),
@@ -1849,10 +1849,10 @@ impl NodeStats {
       stops_on_split: stops_on_split.into(),
       program: program.into(),
       missing: missing.into(),
-      out_of_service: out_of_service.into(),
+      full_disk: full_disk.into(),
+      out_of_service: None,
       fault: None,
       stalled_by: None,
-      full_disk: None,
     }
   }
 }
@@ -1877,10 +1877,10 @@ impl TSerializable for NodeStats {
     let mut f_15: Option<bool> = None;
     let mut f_16: Option<String> = None;
     let mut f_17: Option<Vec<locator::Location>> = Some(Vec::new());
-    let mut f_18: Option<BTreeMap<String, String>> = None;
-    let mut f_19: Option<String> = None;
-    let mut f_20: Option<Vec<locator::Location>> = None;
     let mut f_30: Option<String> = None;
+    let mut f_31: Option<BTreeMap<String, String>> = None;
+    let mut f_32: Option<String> = None;
+    let mut f_33: Option<Vec<locator::Location>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -1974,7 +1974,11 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_17 = Some(val);
         },
-        18 => {
+        30 => {
+          let val = i_prot.read_string()?;
+          f_30 = Some(val);
+        },
+        31 => {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<String, String> = BTreeMap::new();
           for _ in 0..map_ident.size {
@@ -1983,13 +1987,13 @@ impl TSerializable for NodeStats {
             val.insert(map_key_8, map_val_9);
           }
           i_prot.read_map_end()?;
-          f_18 = Some(val);
+          f_31 = Some(val);
         },
-        19 => {
+        32 => {
           let val = i_prot.read_string()?;
-          f_19 = Some(val);
+          f_32 = Some(val);
         },
-        20 => {
+        33 => {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
@@ -1997,11 +2001,7 @@ impl TSerializable for NodeStats {
             val.push(list_elem_10);
           }
           i_prot.read_list_end()?;
-          f_20 = Some(val);
-        },
-        30 => {
-          let val = i_prot.read_string()?;
-          f_30 = Some(val);
+          f_33 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -2028,10 +2028,10 @@ impl TSerializable for NodeStats {
       stops_on_split: f_15,
       program: f_16,
       missing: f_17,
-      out_of_service: f_18,
-      fault: f_19,
-      stalled_by: f_20,
       full_disk: f_30,
+      out_of_service: f_31,
+      fault: f_32,
+      stalled_by: f_33,
     };
     Ok(ret)
   }
@@ -2135,8 +2135,13 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.full_disk {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 30))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     if let Some(ref fld_var) = self.out_of_service {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Map, 18))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Map, 31))?;
       o_prot.write_map_begin(&TMapIdentifier::new(TType::String, TType::String, fld_var.len() as i32))?;
       for (k, v) in fld_var {
         o_prot.write_string(k)?;
@@ -2146,22 +2151,17 @@ impl TSerializable for NodeStats {
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.fault {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 19))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 32))?;
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.stalled_by {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 20))?;
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 33))?;
       o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
       for e in fld_var {
         e.write_to_out_protocol(o_prot)?;
       }
       o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.full_disk {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 30))?;
-      o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -2189,10 +2189,10 @@ impl Default for NodeStats {
       stops_on_split: Some(false),
       program: Some("".to_owned()),
       missing: Some(Vec::new()),
+      full_disk: Some("".to_owned()),
       out_of_service: Some(BTreeMap::new()),
       fault: Some("".to_owned()),
       stalled_by: Some(Vec::new()),
-      full_disk: Some("".to_owned()),
     }
   }
 }

@@ -196,7 +196,9 @@ impl Metrics {
         let mut faults = node.members_out_of_service();
         self.add("members_out_of_service", faults.len());
         faults.extend(node.fault().map(|fault| (node.location().clone(), fault)));
-        self.describe("member_fault");
+        if !faults.is_empty() {
+            self.describe("member_fault");
+        }
         for (member, fault) in &faults {
             self.add_line(
                 "member_fault",

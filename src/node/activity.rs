@@ -3,11 +3,13 @@
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use log::{Level, log};
 use thrift::protocol::{TBinaryOutputProtocol, TSerializable};
 
 use super::Node;
 use super::history::History;
-use crate::locator::{Event, Gossip};
+use crate::location::Location;
+use crate::locator::{Event, EventKind, Gossip};
 use crate::sys::unix_time;
 
 /// The number of recent events that [`Node::recent_events`] returns.
@@ -113,5 +115,17 @@ impl Node {
     /// Returns true once the node has joined a cluster or started a new one.
     pub fn has_joined(&self) -> bool {
         self.shared.state.lock().has_joined
+    }
+
+    /// Logs `text`, which is about `member`, and adds it to the event history. No lock may be held.
+    pub(super) fn log_notice(&self, level: Level, member: &Location, text: String) {
+        log!(level, "{text}");
+        self.shared.activity.history.add(Event {
+            at: Some(self.unix_millis()),
+            kind: Some(EventKind::NOTICE),
+            location: Some(member.into()),
+            text: Some(text),
+            ..Event::default()
+        });
     }
 }

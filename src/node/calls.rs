@@ -58,14 +58,6 @@ impl Node {
         Gossip::try_from(gossip).map_err(Error::NoPeer)
     }
 
-    /// Reports that a call to `location` has failed, so that the node probes that member immediately.
-    /// Does not block.
-    pub fn report_unreachable(&self, location: &Location, error: &Error) {
-        let failure = self.failure_of(location, error);
-        self.decide(|membership, now| membership.report_unreachable(now, location, failure));
-        self.request_review(location);
-    }
-
     /// Asks the node at `location` for its cluster name. Returns `None` if it does not reply with one.
     pub(crate) fn network_of(&self, location: &Location) -> Option<String> {
         let timeout = config::CALL_TIMEOUT;

@@ -94,18 +94,6 @@ impl Node {
         self.keep_event(kind, text, Some(event), None);
     }
 
-    /// Logs `text`, which is about `member`, and adds it to the event history. No lock may be held.
-    pub(super) fn log_notice(&self, level: Level, member: &Location, text: String) {
-        log!(level, "{text}");
-        self.shared.activity.history.add(locator::Event {
-            at: Some(self.unix_millis()),
-            kind: Some(Kind::NOTICE),
-            location: Some(member.into()),
-            text: Some(text),
-            ..locator::Event::default()
-        });
-    }
-
     fn keep_event(&self, kind: Kind, text: String, event: Option<&Event>, moved: Option<f64>) {
         let has_tags = |event: &&Event| event.is_ring_change() || kind == Kind::TAGS_CHANGED;
         self.shared.activity.history.add(locator::Event {

@@ -29,6 +29,7 @@ mod history;
 mod join;
 mod local_peers;
 mod log;
+mod reports;
 mod shared;
 pub(crate) mod status;
 mod time;
@@ -42,7 +43,7 @@ use self::shared::{Shared, State};
 use crate::endpoint::{BindOptions, Endpoint};
 use crate::error::Error;
 use crate::location::Location;
-use crate::membership::{Failure, Member, Membership, Now, Status};
+use crate::membership::{Member, Membership, Now, Status};
 use crate::rpc::dialer::Dialer;
 
 pub use self::activity::Count;
@@ -189,13 +190,6 @@ impl Node {
     /// Immediately probes a member that a peer reports as gone.
     pub(crate) fn remove(&self, location: Location) {
         self.decide(|membership, now| membership.remove(now, location));
-    }
-
-    /// Reports that a call to `location` is slow, so that the member is probed immediately. Does not
-    /// block.
-    pub(crate) fn report_slow(&self, location: &Location) {
-        let failure = Failure::NoReply;
-        self.decide(|membership, now| membership.report_unreachable(now, location, failure));
     }
 
     /// Makes the node require proof before it treats a process as exited. A store that stops during a

@@ -166,7 +166,7 @@ impl Membership {
     }
 
     /// Keeps the record of a member that is off the ring for `retention`.
-    pub(super) fn keep_record(&mut self, location: &Location, retention: Duration) {
+    fn keep_record(&mut self, location: &Location, retention: Duration) {
         if *location != self.me {
             self.timers.set(location, self.now.monotonic + retention);
         }
@@ -220,6 +220,14 @@ impl Membership {
     pub(super) fn end_cut_link(&mut self, peer: &Location) {
         if self.cut_links.remove(peer).is_some() {
             self.push_event(peer, EventKind::LinkRestored);
+        }
+    }
+
+    /// Keeps the record of a withdrawn member for as long as that member keeps in touch. A store relies on the
+    /// record to remember the deletions that the member has missed.
+    pub(super) fn keep_if_withdrawn(&mut self, sender: &Location) {
+        if self.faults.contains_key(sender) {
+            self.keep_record(sender, self.config.down_retention);
         }
     }
 }

@@ -51,10 +51,6 @@ use crate::membership::tags::Tags;
 /// that does not reply is DOWN after 16 s.
 const WORST_HEALTH: u32 = 3;
 
-/// Other members call a node at least once in this time, and answer at least one of its calls. A node for
-/// which only the former is true can receive connections but cannot open any.
-const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
-
 impl Membership {
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
@@ -213,18 +209,6 @@ impl Membership {
         } else {
             config::REFUSED_SUSPECT_TIMEOUT
         }
-    }
-
-    /// Returns true if this node's failed calls say nothing about other members. That is the case while it
-    /// is out of service, and while other members reach it although none of its own calls is answered.
-    pub(super) fn is_unfit_to_judge(&self) -> bool {
-        let is_one_way = self.last_answer.as_ref().is_some_and(|(_, answered_at)| {
-            self.contacts.values().any(|contact| {
-                let is_recent = self.now.monotonic < contact.at + ONE_WAY_TIME;
-                is_recent && contact.at > *answered_at + ONE_WAY_TIME
-            })
-        });
-        is_one_way || self.has_withdrawn()
     }
 
     /// Records that `call` has been answered by the member that was called.

@@ -7,6 +7,10 @@ use super::{Contact, Membership};
 use crate::location::Location;
 use crate::membership::member::{Member, Status};
 
+/// Other members call a node at least once in this time, and answer at least one of its calls. A node for
+/// which only the former is true can receive connections but cannot open any.
+const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
+
 impl Membership {
     /// Returns the location of this node.
     pub fn me(&self) -> &Location {
@@ -103,5 +107,22 @@ impl Membership {
         let time = self.timers.get(location);
         let time = time.filter(|_| !self.ring.contains(location))?;
         Some(time.saturating_sub(self.now.monotonic))
+    }
+
+    /// Returns true if this node has withdrawn.
+    pub(super) fn has_withdrawn(&self) -> bool {
+        self.faults.contains_key(&self.me)
+    }
+
+    /// Returns true if this node's failed calls say nothing about other members. That is the case while it
+    /// is out of service, and while other members reach it although none of its own calls is answered.
+    pub(super) fn is_unfit_to_judge(&self) -> bool {
+        let is_one_way = self.last_answer.as_ref().is_some_and(|(_, answered_at)| {
+            self.contacts.values().any(|contact| {
+                let is_recent = self.now.monotonic < contact.at + ONE_WAY_TIME;
+                is_recent && contact.at > *answered_at + ONE_WAY_TIME
+            })
+        });
+        is_one_way || self.has_withdrawn()
     }
 }

@@ -53,14 +53,6 @@ impl Membership {
         true
     }
 
-    /// Keeps the record of a withdrawn member for as long as that member keeps in touch. A store relies on the
-    /// record to remember the deletions that the member has missed.
-    pub(super) fn keep_if_withdrawn(&mut self, sender: &Location) {
-        if self.faults.contains_key(sender) {
-            self.keep_record(sender, self.config.down_retention);
-        }
-    }
-
     /// Returns the members that have withdrawn, which may include this node, each with its fault.
     pub(crate) fn faults(&self) -> &BTreeMap<Location, String> {
         &self.faults
@@ -70,11 +62,6 @@ impl Membership {
     pub(crate) fn fault_of(&self, location: &Location, generation: i64) -> Option<&String> {
         let fault = self.faults.get(location)?;
         self.is_down_in(location, generation).then_some(fault)
-    }
-
-    /// Returns true if this node has withdrawn.
-    pub(super) fn has_withdrawn(&self) -> bool {
-        self.faults.contains_key(&self.me)
     }
 
     fn is_down_in(&self, location: &Location, generation: i64) -> bool {

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use super::diagnosis::{Diagnosis, Sample, Standing, Summary, diagnose};
 use super::news::printable_fault;
+use super::panel::EXAMINATION_TIMEOUT;
 use crate::location::Location;
 use crate::locator::HealthFinding;
 use crate::node::Node;
 use crate::parallel::parallel_map;
 use crate::sys::{Condvar, Instant, Mutex, thread, wait_while};
-
-/// The number of members that vote. It bounds the cost of a review in a cluster of any size.
-const PANEL_SIZE: usize = 7;
 
 /// The number of peers with which a member is compared, besides the examiner itself.
 const BASELINE_SIZE: usize = 3;
@@ -22,9 +20,6 @@ const BASELINE_SIZE: usize = 3;
 /// a member that runs only now and then without bias.
 const PROBES: u32 = 5;
 const PROBE_SPACING: Duration = Duration::from_millis(400);
-
-/// The longest time that an examination takes, even if every step of its last probe nearly times out.
-pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The number of members that a node examines at the same time.
 const MAX_EXAMINATIONS: usize = 3;
@@ -61,21 +56,6 @@ impl Examiner {
 }
 
 impl Node {
-    /// Returns the members that vote on `member`: the first ones in sorted order, so that all nodes choose
-    /// the same. `member` counts for the size of the panel if it is among them, but does not vote.
-    pub(super) fn panel_for(&self, member: &Location) -> Vec<Location> {
-        let mut panel: Vec<Location> = self.read(|membership| {
-            let live = membership.live().map(|(location, _)| location);
-            let capable = live.filter(|location| !membership.is_legacy(location));
-            capable.take(PANEL_SIZE).cloned().collect()
-        });
-        if let Err(position) = panel.binary_search(member) {
-            panel.insert(position, member.clone());
-        }
-        panel.truncate(PANEL_SIZE);
-        panel
-    }
-
     /// Examines `member` for an accuser in the cluster named `cluster`, and returns this node's finding.
     /// `admitted` is a fault that the member has reported itself, or empty. `can_spare` says whether the
     /// service can do without the member. Blocks for some seconds.

@@ -7,7 +7,8 @@
 //! 1. A node whose call to a member is slow or fails becomes that member's **accuser**, and starts a
 //!    **review** (`review`). A node that had to refute a suspicion reviews itself, because it may be the only
 //!    one that can reach the others.
-//! 2. The accuser asks the **examiners**, the first seven members in sorted order, to examine the member.
+//! 2. The accuser asks the **examiners**, the first seven members in sorted order, to examine the member
+//!    (`panel`).
 //! 3. Each examiner probes the member and a few of its peers at the same time (`probe`), and compares them
 //!    (`diagnosis`). It reports a fault only if the member is far slower than all of these peers. It also
 //!    says whether the cluster can spare the member (`examiner`).
@@ -37,12 +38,13 @@ mod diagnosis;
 mod examiner;
 mod flapping;
 mod news;
+mod panel;
 mod probation;
 mod probe;
 mod review;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use self::examiner::Examiner;
 use self::flapping::Reconnections;
@@ -50,6 +52,7 @@ pub(super) use self::news::HealthNews;
 use self::probation::OwnHealth;
 pub use self::probe::Vitals;
 use self::review::Reviews;
+use super::Node;
 use crate::location::Location;
 use crate::sys::Mutex;
 
@@ -69,4 +72,12 @@ pub(super) struct Health {
     /// The members that do not know the health checks, with their generations. They are not asked again,
     /// because they log each such call as an error.
     unsupported: Mutex<BTreeMap<Location, i64>>,
+}
+
+impl Node {
+    /// Returns true while this node is out of service because its peers have found it faulty. It is then off
+    /// the ring and owns no keys. Never blocks.
+    pub fn is_out_of_service(&self) -> bool {
+        self.shared.health.is_out_of_service.load(SeqCst)
+    }
 }

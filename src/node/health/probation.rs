@@ -6,7 +6,7 @@ use std::time::Duration;
 use log::{Level, warn};
 
 use super::news::printable_fault;
-use super::review::Tally;
+use super::panel::Tally;
 use crate::node::Node;
 use crate::sys::{Instant, thread};
 
@@ -94,12 +94,6 @@ impl Condition {
 }
 
 impl Node {
-    /// Returns true while this node is out of service because its peers have found it faulty. It is then off
-    /// the ring and owns no keys. Never blocks.
-    pub fn is_out_of_service(&self) -> bool {
-        self.shared.health.is_out_of_service.load(SeqCst)
-    }
-
     /// Returns the fault that its peers have found in this node, if there is one. The node may still be in
     /// service, if the cluster cannot do without it.
     pub fn fault(&self) -> Option<String> {

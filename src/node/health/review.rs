@@ -6,13 +6,10 @@ use std::time::Duration;
 use log::debug;
 
 use super::diagnosis::{Diagnosis, PROBE_TIMEOUT, Standing, Summary, diagnose};
-use super::examiner::EXAMINATION_TIMEOUT;
-use super::news::printable_fault;
+use super::panel::Tally;
 use crate::location::Location;
-use crate::locator::{HealthFinding, LocatorSyncClient, TLocatorSyncClient};
+use crate::locator::TLocatorSyncClient;
 use crate::node::Node;
-use crate::parallel::parallel_map;
-use crate::rpc::dialer::Timeouts;
 use crate::sys::{Instant, thread};
 
 /// The number of reviews that a node runs at the same time.
@@ -68,46 +65,6 @@ impl Reviews {
     }
 }
 
-/// The findings of the examiners in one round.
-#[derive(Debug, Default)]
-pub(super) struct Tally {
-    /// The size of the panel, which may include the member itself.
-    panel: usize,
-    /// The number of examiners that were asked.
-    asked: usize,
-    /// The number of examiners that found the member healthy.
-    pub healthy: usize,
-    /// The faults that the other examiners found.
-    pub faults: Vec<String>,
-    /// How many of the examiners that found a fault can do without the member.
-    pub can_spare: usize,
-}
-
-impl Tally {
-    fn add(&mut self, finding: HealthFinding) {
-        if let Some(fault) = finding.fault {
-            self.faults.push(printable_fault(&fault));
-            self.can_spare += usize::from(finding.can_be_spared == Some(true));
-        } else if finding.is_healthy == Some(true) {
-            self.healthy += 1;
-        }
-    }
-
-    /// Returns the fault if most of the examiners found one.
-    fn agreed_fault(&self) -> Option<&String> {
-        if 2 * self.faults.len() <= self.asked {
-            return None;
-        }
-        self.faults.first()
-    }
-
-    /// Returns true if a majority of the whole panel votes for taking the member out of service. The member
-    /// does not vote, so this takes at least two other nodes.
-    pub fn allows_removal(&self) -> bool {
-        2 * self.can_spare > self.panel
-    }
-}
-
 impl Node {
     /// Starts a review of `member`, which may be this node, on a thread of its own. Does nothing if such a
     /// review is running or has just ended. Does not block.
@@ -139,48 +96,6 @@ impl Node {
         // If the peer accepts no connections, it cannot be sent a verdict, and has to fetch its own.
         let stage = self.shared.health.reviews.lock().0.get(peer).copied();
         (stage == Some(Stage::Examining)).then(|| peer.clone())
-    }
-
-    /// Asks the examiners to examine `member`, and counts their findings. Blocks for some seconds. If the
-    /// member has `admitted` a fault, the examiners only vote.
-    pub(super) fn poll_examiners(&self, member: &Location, admitted: Option<&str>) -> Tally {
-        let panel = self.panel_for(member);
-        let examiners: Vec<&Location> = panel.iter().filter(|other| *other != member).collect();
-        let cluster = self.network();
-        let timeouts = Timeouts {
-            connect: PROBE_TIMEOUT,
-            reply: EXAMINATION_TIMEOUT,
-        };
-        let findings = parallel_map(&examiners, examiners.len(), |examiner| {
-            if !self.knows_health_checks(examiner) {
-                return None;
-            }
-            let finding = self.dialer().call_with_timeouts(
-                timeouts,
-                LocatorSyncClient::new,
-                examiner,
-                |client| {
-                    client.health_examine(
-                        cluster.clone(),
-                        member.into(),
-                        admitted.unwrap_or_default().into(),
-                    )
-                },
-            );
-            finding
-                .inspect_err(|e| self.on_failed_health_call(examiner, e))
-                .ok()
-        });
-        let mut tally = Tally {
-            panel: panel.len(),
-            asked: examiners.len(),
-            ..Tally::default()
-        };
-        for finding in findings.into_iter().flatten() {
-            tally.add(finding);
-        }
-        debug!("the examiners' findings on {member}: {tally:?}");
-        tally
     }
 
     /// Returns true if this node and `member` are both in service, and `member` can act on a verdict.
@@ -292,31 +207,5 @@ impl Node {
             .lock()
             .0
             .insert(member.clone(), stage);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn tally(panel: usize, accusers: usize) -> Tally {
-        let mut tally = Tally {
-            panel,
-            asked: panel - 1,
-            ..Tally::default()
-        };
-        for _ in 0..accusers {
-            tally.add(HealthFinding::new(false, "it is slow".to_owned(), true));
-        }
-        tally
-    }
-
-    #[test]
-    fn one_accuser_is_never_enough_to_remove_a_member() {
-        for panel in 2..=7 {
-            assert!(!tally(panel, 1).allows_removal(), "a panel of {panel}");
-        }
-        assert!(tally(3, 2).allows_removal());
-        assert!(!tally(4, 2).allows_removal());
     }
 }

@@ -287,6 +287,17 @@ impl NodeStatus {
         let is_stalled = !self.names(|stats| &stats.stalled_by).is_empty();
         self.stats.as_ref().is_some_and(is_settled) && self.fault().is_none() && !is_stalled
     }
+
+    /// Returns the names of the members in the given field of the node's statistics.
+    fn names(
+        &self,
+        field: impl Fn(&NodeStats) -> &Option<Vec<crate::locator::Location>>,
+    ) -> Vec<String> {
+        let listed = self.stats.as_ref().and_then(|stats| field(stats).as_ref());
+        let locations = listed.into_iter().flatten();
+        let parsed = locations.filter_map(|location| Location::try_from(location).ok());
+        parsed.map(|location| location.name().to_owned()).collect()
+    }
 }
 
 /// Replaces the control characters in text from another process, which is going to be printed to a terminal.

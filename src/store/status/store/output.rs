@@ -222,17 +222,6 @@ impl NodeStatus {
         self.stats.as_ref()?.program.as_deref()
     }
 
-    /// Returns the names of the members in the given field of the node's statistics.
-    pub(super) fn names(
-        &self,
-        field: impl Fn(&NodeStats) -> &Option<Vec<crate::locator::Location>>,
-    ) -> Vec<String> {
-        let listed = self.stats.as_ref().and_then(|stats| field(stats).as_ref());
-        let locations = listed.into_iter().flatten();
-        let parsed = locations.filter_map(|location| Location::try_from(location).ok());
-        parsed.map(|location| location.name().to_owned()).collect()
-    }
-
     /// Returns notes about a full disk, cut links, superseded values and closed connections, one per line.
     fn special(&self) -> String {
         let here = &self.location;

@@ -514,10 +514,10 @@ class NodeStats(TBase):
      - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
      - program: The version of the node's software.
      - missing: The members that the node is waiting for while the whole cluster restarts from disk.
+     - full_disk: If the node's disk is full, the reason with which it refuses writes.
      - out_of_service: The members that are out of service, as ADDRESS:PORT, each with a description of its fault.
      - fault: A fault that its peers have found in this node. The node stays in service if it is needed.
      - stalled_by: The members that are currently holding up this node's writes.
-     - full_disk: If the node's disk is full, the reason with which it refuses writes.
 
     """
 
@@ -539,14 +539,14 @@ class NodeStats(TBase):
         'stops_on_split',
         'program',
         'missing',
+        'full_disk',
         'out_of_service',
         'fault',
         'stalled_by',
-        'full_disk',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, out_of_service=None, fault=None, stalled_by=None, full_disk=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -564,10 +564,10 @@ class NodeStats(TBase):
         self.stops_on_split = stops_on_split
         self.program = program
         self.missing = missing
+        self.full_disk = full_disk
         self.out_of_service = out_of_service
         self.fault = fault
         self.stalled_by = stalled_by
-        self.full_disk = full_disk
 
 
 class HeldCopy(TBase):
@@ -1366,9 +1366,9 @@ NodeStats.thrift_spec = (
     (15, TType.BOOL, 'stops_on_split', None, None, ),  # 15
     (16, TType.STRING, 'program', 'UTF8', None, ),  # 16
     (17, TType.LIST, 'missing', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 17
-    (18, TType.MAP, 'out_of_service', (TType.STRING, 'UTF8', TType.STRING, 'UTF8', False), None, ),  # 18
-    (19, TType.STRING, 'fault', 'UTF8', None, ),  # 19
-    (20, TType.LIST, 'stalled_by', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 20
+    None,  # 18
+    None,  # 19
+    None,  # 20
     None,  # 21
     None,  # 22
     None,  # 23
@@ -1379,6 +1379,9 @@ NodeStats.thrift_spec = (
     None,  # 28
     None,  # 29
     (30, TType.STRING, 'full_disk', 'UTF8', None, ),  # 30
+    (31, TType.MAP, 'out_of_service', (TType.STRING, 'UTF8', TType.STRING, 'UTF8', False), None, ),  # 31
+    (32, TType.STRING, 'fault', 'UTF8', None, ),  # 32
+    (33, TType.LIST, 'stalled_by', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 33
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

@@ -1,0 +1,144 @@
+//! The panel of examiners: who belongs to it, and how its findings are collected and counted.
+
+use std::time::Duration;
+
+use log::debug;
+
+use super::diagnosis::PROBE_TIMEOUT;
+use super::news::printable_fault;
+use crate::location::Location;
+use crate::locator::{HealthFinding, LocatorSyncClient, TLocatorSyncClient};
+use crate::node::Node;
+use crate::parallel::parallel_map;
+use crate::rpc::dialer::Timeouts;
+
+/// The number of members that vote. It bounds the cost of a review in a cluster of any size.
+const PANEL_SIZE: usize = 7;
+
+/// The longest time that an examination takes, even if every step of its last probe nearly times out.
+pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The findings of the examiners in one round.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    /// The size of the panel, which may include the member itself.
+    panel: usize,
+    /// The number of examiners that were asked.
+    asked: usize,
+    /// The number of examiners that found the member healthy.
+    pub healthy: usize,
+    /// The faults that the other examiners found.
+    pub faults: Vec<String>,
+    /// How many of the examiners that found a fault can do without the member.
+    pub can_spare: usize,
+}
+
+impl Tally {
+    fn add(&mut self, finding: HealthFinding) {
+        if let Some(fault) = finding.fault {
+            self.faults.push(printable_fault(&fault));
+            self.can_spare += usize::from(finding.can_be_spared == Some(true));
+        } else if finding.is_healthy == Some(true) {
+            self.healthy += 1;
+        }
+    }
+
+    /// Returns the fault if most of the examiners found one.
+    pub fn agreed_fault(&self) -> Option<&String> {
+        if 2 * self.faults.len() <= self.asked {
+            return None;
+        }
+        self.faults.first()
+    }
+
+    /// Returns true if a majority of the whole panel votes for taking the member out of service. The member
+    /// does not vote, so this takes at least two other nodes.
+    pub fn allows_removal(&self) -> bool {
+        2 * self.can_spare > self.panel
+    }
+}
+
+impl Node {
+    /// Returns the members that vote on `member`: the first ones in sorted order, so that all nodes choose
+    /// the same. `member` counts for the size of the panel if it is among them, but does not vote.
+    pub(super) fn panel_for(&self, member: &Location) -> Vec<Location> {
+        let mut panel: Vec<Location> = self.read(|membership| {
+            let live = membership.live().map(|(location, _)| location);
+            let capable = live.filter(|location| !membership.is_legacy(location));
+            capable.take(PANEL_SIZE).cloned().collect()
+        });
+        if let Err(position) = panel.binary_search(member) {
+            panel.insert(position, member.clone());
+        }
+        panel.truncate(PANEL_SIZE);
+        panel
+    }
+
+    /// Asks the examiners to examine `member`, and counts their findings. Blocks for some seconds. If the
+    /// member has `admitted` a fault, the examiners only vote.
+    pub(super) fn poll_examiners(&self, member: &Location, admitted: Option<&str>) -> Tally {
+        let panel = self.panel_for(member);
+        let examiners: Vec<&Location> = panel.iter().filter(|other| *other != member).collect();
+        let cluster = self.network();
+        let timeouts = Timeouts {
+            connect: PROBE_TIMEOUT,
+            reply: EXAMINATION_TIMEOUT,
+        };
+        let findings = parallel_map(&examiners, examiners.len(), |examiner| {
+            if !self.knows_health_checks(examiner) {
+                return None;
+            }
+            let finding = self.dialer().call_with_timeouts(
+                timeouts,
+                LocatorSyncClient::new,
+                examiner,
+                |client| {
+                    client.health_examine(
+                        cluster.clone(),
+                        member.into(),
+                        admitted.unwrap_or_default().into(),
+                    )
+                },
+            );
+            finding
+                .inspect_err(|e| self.on_failed_health_call(examiner, e))
+                .ok()
+        });
+        let mut tally = Tally {
+            panel: panel.len(),
+            asked: examiners.len(),
+            ..Tally::default()
+        };
+        for finding in findings.into_iter().flatten() {
+            tally.add(finding);
+        }
+        debug!("the examiners' findings on {member}: {tally:?}");
+        tally
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tally(panel: usize, accusers: usize) -> Tally {
+        let mut tally = Tally {
+            panel,
+            asked: panel - 1,
+            ..Tally::default()
+        };
+        for _ in 0..accusers {
+            tally.add(HealthFinding::new(false, "it is slow".to_owned(), true));
+        }
+        tally
+    }
+
+    #[test]
+    fn one_accuser_is_never_enough_to_remove_a_member() {
+        for panel in 2..=7 {
+            assert!(!tally(panel, 1).allows_removal(), "a panel of {panel}");
+        }
+        assert!(tally(3, 2).allows_removal());
+        assert!(!tally(4, 2).allows_removal());
+    }
+}

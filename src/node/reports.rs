@@ -1,0 +1,23 @@
+//! Takes the reports of a service about calls that are slow or have failed.
+
+use super::Node;
+use crate::error::Error;
+use crate::location::Location;
+use crate::membership::Failure;
+
+impl Node {
+    /// Reports that a call to `location` has failed, so that the node probes that member immediately.
+    /// Does not block.
+    pub fn report_unreachable(&self, location: &Location, error: &Error) {
+        let failure = self.failure_of(location, error);
+        self.decide(|membership, now| membership.report_unreachable(now, location, failure));
+        self.request_review(location);
+    }
+
+    /// Reports that a call to `location` is slow, so that the member is probed immediately. Does not
+    /// block.
+    pub(crate) fn report_slow(&self, location: &Location) {
+        let failure = Failure::NoReply;
+        self.decide(|membership, now| membership.report_unreachable(now, location, failure));
+    }
+}
