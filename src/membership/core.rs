@@ -56,6 +56,8 @@ struct IndirectProbe {
     pub failure: Failure,
     /// When the failed call was made.
     pub called_at: Duration,
+    /// When the helpers were asked.
+    pub started_at: Duration,
     /// The member's incarnation when the probe started. A change means that the member has refuted a
     /// suspicion.
     pub incarnation: i64,
@@ -103,6 +105,9 @@ pub struct Membership {
     timers: Timers,
     /// Running indirect probes, by target.
     indirect_probes: BTreeMap<Location, IndirectProbe>,
+    /// The members that have replied to a helper but not to this node, each with that helper and the time
+    /// at which the link counts as cut.
+    doubted_links: BTreeMap<Location, (Location, Duration)>,
     /// Maps each member that this node cannot reach directly to a helper that can reach it.
     cut_links: BTreeMap<Location, Location>,
     /// The DOWN members that are not proven to have exited (see `failure_detector`), each with the time
@@ -192,6 +197,7 @@ impl Membership {
             suspect_since: BTreeMap::new(),
             timers: Timers::default(),
             indirect_probes: BTreeMap::new(),
+            doubted_links: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             out_of_reach: BTreeMap::new(),
             faults: BTreeMap::new(),

@@ -69,9 +69,9 @@
 //!    DOWN record and the member refutes it. No ALIVE or LEFT record of the same generation can replace
 //!    a DOWN record. The member must return with a new generation, even if it only wants to leave.
 //!
-//! If a helper reaches the member in step 2, only the direct link to the member is cut (see
-//! [`cut_links`](Membership::cut_links)). The service then calls the member through the helper, and the
-//! node probes the direct link every second.
+//! If a helper reaches the member in step 2 and another direct call gets no reply, only the direct link to
+//! the member is cut (see [`cut_links`](Membership::cut_links)). The service then calls the member through
+//! the helper, and the node probes the direct link every second.
 //!
 //! The driver also reports failed calls of the service that runs on the node (see
 //! [`report_unreachable`](Membership::report_unreachable)). The member is then probed immediately and

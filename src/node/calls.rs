@@ -79,7 +79,7 @@ impl Node {
             connect: config::PING_REQ_TIMEOUT,
             ..Timeouts::default()
         };
-        let is_member = self.read(|membership| membership.is_on_ring(location));
+        let is_member = self.read(|membership| membership.may_be_called(location));
         if !is_member || location == self.location() {
             return false;
         }

@@ -158,7 +158,10 @@ impl Membership {
     fn remove_from_ring(&mut self, location: &Location, kind: EventKind) {
         self.contacts.remove(location);
         self.urgent.remove(location);
-        self.end_cut_link(location);
+        // The service still calls a member that is leaving, so its detour stays.
+        if kind != EventKind::Left {
+            self.end_cut_link(location);
+        }
         if self.ring.remove(location) {
             self.compare_legacy_soon();
             self.push_event(location, kind);
@@ -215,9 +218,10 @@ impl Membership {
         timeout * (self.local_health + 1)
     }
 
-    /// Marks the link to a member as not cut, because the member has replied directly or has left the
-    /// ring.
+    /// Marks the link to a member as not cut, because the member has replied directly or is gone.
     pub(super) fn end_cut_link(&mut self, peer: &Location) {
+        self.urgent.remove(peer);
+        self.doubted_links.remove(peer);
         if self.cut_links.remove(peer).is_some() {
             self.push_event(peer, EventKind::LinkRestored);
         }

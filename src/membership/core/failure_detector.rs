@@ -8,9 +8,11 @@
 //! 4. The suspect refutes the suspicion with a higher incarnation, or it becomes DOWN when the suspect
 //!    timeout expires.
 //!
-//! If a helper does reach the member, only the direct link is cut. The node remembers the helper, so
-//! that the service can reach the member through it, and probes the member once a second until it
-//! replies. The timers of a suspicion are in `apply.rs`.
+//! If a helper does reach the member, either the direct link is cut or one of the two nodes was merely
+//! slow. The node calls the member once more to tell these cases apart. If the link is cut, it remembers
+//! the helper, so that the service can reach the member through it, and probes the member once a second
+//! until it replies. This also applies to a member that is leaving, which is never suspected. The timers
+//! of a suspicion are in `apply.rs`.
 //!
 //! # What proves that a process has exited
 //!
@@ -37,6 +39,7 @@
 //! slow itself, and a worse score makes its suspect timeouts longer. This is the local health
 //! multiplier of Lifeguard (Dadgar, Phillips and Currey, 2018).
 
+use std::mem;
 use std::time::Duration;
 
 use super::{Contact, IndirectProbe, Membership};
@@ -50,6 +53,9 @@ use crate::membership::tags::Tags;
 /// The worst local health score. At this score the suspect timeout is four times as long, so a member
 /// that does not reply is DOWN after 16 s.
 const WORST_HEALTH: u32 = 3;
+
+/// The shortest time that a member gets to reply directly after it has replied to a helper.
+const SECOND_CHANCE: Duration = Duration::from_millis(100);
 
 impl Membership {
     /// Handles a failed call.
@@ -68,7 +74,7 @@ impl Membership {
         match self.table.get(&call.peer).cloned() {
             None => self.on_candidate_failure(&call.peer),
             Some(_) if was_paused => {}
-            Some(member) if member.status.is_live() => {
+            Some(member) if member.status.is_live() || self.is_needed_leaver(&member) => {
                 self.start_indirect_probe(&member, failure, call.called_at);
             }
             Some(member) if member.status == Status::Down && failure == Failure::Refused => {
@@ -76,6 +82,13 @@ impl Membership {
             }
             Some(_) => {}
         }
+    }
+
+    /// Returns true if `member` has left, and the service has failed to call it or uses a detour to it.
+    fn is_needed_leaver(&self, member: &Member) -> bool {
+        let location = &member.location;
+        member.status == Status::Left
+            && (self.urgent.contains(location) || self.cut_links.contains_key(location))
     }
 
     /// Handles a helper's reply about `target`. `reached` is `None` if the helper itself did not reply.
@@ -91,14 +104,40 @@ impl Membership {
         probe.awaited -= 1;
         probe.is_cut_off &= reached.is_none();
         if reached == Some(true) {
-            let called_at = probe.called_at;
+            let (called_at, started_at) = (probe.called_at, probe.started_at);
             self.indirect_probes.remove(target);
             self.urgent.remove(target);
             if !self.has_contact_since(target, called_at) {
-                self.on_cut_link(target, helper);
+                self.doubt_link(target, helper, started_at);
             }
         } else if probe.awaited == 0 {
             self.finish_indirect_probe(target);
+        }
+    }
+
+    /// Calls `peer` once more after it has replied to `helper`, which was asked at `asked_at`.
+    fn doubt_link(&mut self, peer: &Location, helper: &Location, asked_at: Duration) {
+        if self.cut_links.contains_key(peer) {
+            return self.on_cut_link(peer, helper);
+        }
+        // On a busy host, a call can time out although the link works, and a detour would only add load.
+        // The helper's reply needed two calls, so it shows how long a single call can take at present.
+        let now = self.now.monotonic;
+        let patience = SECOND_CHANCE.max((now - asked_at) * 2) * (self.local_health + 1);
+        self.doubted_links
+            .entry(peer.clone())
+            .or_insert((helper.clone(), now + patience));
+        self.probe_soon(peer);
+    }
+
+    /// Marks the doubted links as cut whose members have not replied in time.
+    pub(super) fn confirm_cut_links(&mut self) {
+        for (peer, (helper, due)) in mem::take(&mut self.doubted_links) {
+            if due <= self.now.monotonic {
+                self.on_cut_link(&peer, &helper);
+            } else {
+                self.doubted_links.insert(peer, (helper, due));
+            }
         }
     }
 
@@ -146,6 +185,7 @@ impl Membership {
         let probe = IndirectProbe {
             failure,
             called_at,
+            started_at: self.now.monotonic,
             incarnation: member.incarnation,
             awaited: helpers.len(),
             is_cut_off: !helpers.is_empty(),
@@ -168,6 +208,10 @@ impl Membership {
         let Some(member) = self.table.get(target).cloned() else {
             return;
         };
+        if member.status == Status::Left {
+            // The leaving process has probably exited, so stop probing it.
+            return self.end_cut_link(target);
+        }
         let has_refuted = member.incarnation != probe.incarnation;
         if has_refuted
             || self.has_contact_since(target, probe.called_at)

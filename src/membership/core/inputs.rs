@@ -30,6 +30,7 @@ impl Membership {
         self.declared_gone
             .retain(|_, (_, until)| now.monotonic < *until);
         self.run_timers();
+        self.confirm_cut_links();
         self.probe_queued();
         self.probe();
         self.reconnect();
@@ -49,6 +50,7 @@ impl Membership {
             queued_probe,
             call_expiry,
             self.timers.earliest(),
+            self.doubted_links.values().map(|(_, due)| *due).min(),
         ]
         .into_iter()
         .flatten()
@@ -122,10 +124,11 @@ impl Membership {
     /// Reports that a call by the service to a member has failed. The member is probed in the next
     /// tick. If both the direct and the indirect probe fail, the member is DOWN after
     /// `URGENT_REFUSED_SUSPECT_TIMEOUT` or `URGENT_SUSPECT_TIMEOUT`. The result is visible in
-    /// [`status_of`](Membership::status_of) and in the events.
+    /// [`status_of`](Membership::status_of) and in the events. A member that has left is probed only to
+    /// find a route around a cut link.
     pub fn report_unreachable(&mut self, now: Now, location: &Location, failure: Failure) {
         self.advance_to(now);
-        if *location != self.me && self.ring.contains(location) {
+        if *location != self.me && self.may_be_called(location) {
             self.urgent.insert(location.clone());
             if failure == Failure::NoReply {
                 // A member that is already SUSPECT gets no second indirect probe, so shorten its
@@ -236,6 +239,7 @@ impl Membership {
     fn on_pause(&mut self, length: Duration) {
         self.running_since = self.now.monotonic;
         self.timers.postpone(length);
+        self.doubted_links.clear();
         for since in self.suspect_since.values_mut() {
             *since += length;
         }

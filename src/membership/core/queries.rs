@@ -52,6 +52,12 @@ impl Membership {
         self.ring.contains(location)
     }
 
+    /// Returns true if the service may have to call this location. That includes members that have left,
+    /// because their processes keep running until they have handed their work over.
+    pub(crate) fn may_be_called(&self, location: &Location) -> bool {
+        self.ring.contains(location) || self.status_of(location) == Some(Status::Left)
+    }
+
     /// Returns the sum of the digests of all live records. Nodes with equal digests know the same live
     /// members.
     pub fn digest(&self) -> u64 {
