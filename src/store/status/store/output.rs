@@ -1,5 +1,7 @@
 //! Formats the status of a store as a text table or as JSON.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -78,7 +80,7 @@ impl StoreStatus {
         let (without_reply, all) = (without_reply.count(), self.nodes.len());
         let out_of_reach = self.silent();
         if !out_of_reach.is_empty() {
-            return self.split(out_of_reach.len());
+            return self.split(&out_of_reach);
         }
         if without_reply > 0 {
             let all = counted(all, "node");
@@ -140,7 +142,7 @@ impl StoreStatus {
         }
     }
 
-    fn split(&self, out_of_reach: usize) -> String {
+    fn split(&self, silent: &BTreeSet<String>) -> String {
         let longest = self.stats().filter_map(|stats| stats.silent_for).max();
         let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
         let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
@@ -150,7 +152,11 @@ impl StoreStatus {
         } else {
             ""
         };
-        let all = self.store_nodes().count() + out_of_reach;
+        // A member that one node cannot reach may still be on the ring of the node that was asked.
+        let others = self
+            .store_nodes()
+            .filter(|node| !silent.contains(node.location.name()));
+        let (out_of_reach, all) = (silent.len(), silent.len() + others.count());
         format!("split: {out_of_reach} of {all} members out of reach since {since}{stopped}")
     }
 }
@@ -324,6 +330,15 @@ mod tests {
             keys_per_second: Some(20.0),
             asked_at: 1_709_210_096_000,
         }
+    }
+
+    #[test]
+    fn a_member_that_is_both_on_the_ring_and_out_of_reach_is_counted_once() {
+        let mut nodes = Vec::from([1, 2, 3].map(|port| node(port, Phase::SETTLED, 0)));
+        let silent = vec![(&nodes[1].location).into()];
+        nodes[0].stats.as_mut().unwrap().silent = Some(silent);
+        let verdict = status(nodes).verdict();
+        assert!(verdict.starts_with("split: 1 of 3 members"), "{verdict}");
     }
 
     #[test]
