@@ -559,6 +559,16 @@ struct Vote {
     3: optional Configuration accepted,
 }
 
+/** What the relay adds to its reports. The relay is the first member of a large configuration. */
+struct Relayed {
+    /** The voters that are not in contact with the relay. It covers all other members. */
+    1: list<i64> uncovered,
+    /** The relay has had contact with every covered member within this many milliseconds. */
+    2: i32 contact_age_ms,
+    /** In a reply, the caller may serve for this many milliseconds from the start of the call. */
+    3: i32 lease_ms,
+}
+
 /** A node's whole state in the consensus. Fields from 7 on refer to the configuration in `stamp`. */
 struct Report {
     /** The name of the sender's cluster. */
@@ -587,6 +597,12 @@ struct Report {
     13: list<NodeId> served,
     /** In a reply, true if the sender grants the caller a lease for two seconds from the start of the call. */
     14: bool grants,
+    /** True if the sender relies on the relay, and needs no regular calls from other resting members. */
+    15: optional bool is_resting,
+    /** Set if the sender is the relay. */
+    16: optional Relayed relayed,
+    /** In a reply to the relay, true if the grant also applies to every member that the request covers. */
+    17: optional bool grants_covered,
 }
 
 /** The contents of the file `promises` in a data directory. */

@@ -4748,6 +4748,113 @@ impl Default for Vote {
 }
 
 //
+// Relayed
+//
+
+/// What the relay adds to its reports. The relay is the first member of a large configuration.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Relayed {
+  /// The voters that are not in contact with the relay. It covers all other members.
+  pub uncovered: Option<Vec<i64>>,
+  /// The relay has had contact with every covered member within this many milliseconds.
+  pub contact_age_ms: Option<i32>,
+  /// In a reply, the caller may serve for this many milliseconds from the start of the call.
+  pub lease_ms: Option<i32>,
+}
+
+impl Relayed {
+  pub fn new<F1, F2, F3>(uncovered: F1, contact_age_ms: F2, lease_ms: F3) -> Relayed where F1: Into<Option<Vec<i64>>>, F2: Into<Option<i32>>, F3: Into<Option<i32>> {
+    Relayed {
+      uncovered: uncovered.into(),
+      contact_age_ms: contact_age_ms.into(),
+      lease_ms: lease_ms.into(),
+    }
+  }
+}
+
+impl TSerializable for Relayed {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Relayed> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<i64>> = Some(Vec::new());
+    let mut f_2: Option<i32> = Some(0);
+    let mut f_3: Option<i32> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_28 = i_prot.read_i64()?;
+            val.push(list_elem_28);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i32()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Relayed {
+      uncovered: f_1,
+      contact_age_ms: f_2,
+      lease_ms: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.uncovered {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.contact_age_ms {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.lease_ms {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Relayed {
+  fn default() -> Self {
+    Relayed{
+      uncovered: Some(Vec::new()),
+      contact_age_ms: Some(0),
+      lease_ms: Some(0),
+    }
+  }
+}
+
+//
 // Report
 //
 
@@ -4780,6 +4887,12 @@ pub struct Report {
   pub served: Option<Vec<NodeId>>,
   /// In a reply, true if the sender grants the caller a lease for two seconds from the start of the call.
   pub grants: Option<bool>,
+  /// True if the sender relies on the relay, and needs no regular calls from other resting members.
+  pub is_resting: Option<bool>,
+  /// Set if the sender is the relay.
+  pub relayed: Option<Relayed>,
+  /// In a reply to the relay, true if the grant also applies to every member that the request covers.
+  pub grants_covered: Option<bool>,
 }
 
 impl Report {
@@ -4799,6 +4912,9 @@ impl Report {
       declared: declared.into(),
       served: served.into(),
       grants: grants.into(),
+      is_resting: None,
+      relayed: None,
+      grants_covered: None,
     }
   }
 }
@@ -4820,6 +4936,9 @@ impl TSerializable for Report {
     let mut f_12: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_13: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_14: Option<bool> = Some(false);
+    let mut f_15: Option<bool> = None;
+    let mut f_16: Option<Relayed> = None;
+    let mut f_17: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4863,8 +4982,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = i_prot.read_i64()?;
-            val.push(list_elem_28);
+            let list_elem_29 = i_prot.read_i64()?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -4873,8 +4992,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -4883,8 +5002,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -4893,8 +5012,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -4903,8 +5022,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -4912,6 +5031,18 @@ impl TSerializable for Report {
         14 => {
           let val = i_prot.read_bool()?;
           f_14 = Some(val);
+        },
+        15 => {
+          let val = i_prot.read_bool()?;
+          f_15 = Some(val);
+        },
+        16 => {
+          let val = Relayed::read_from_in_protocol(i_prot)?;
+          f_16 = Some(val);
+        },
+        17 => {
+          let val = i_prot.read_bool()?;
+          f_17 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -4935,6 +5066,9 @@ impl TSerializable for Report {
       declared: f_12,
       served: f_13,
       grants: f_14,
+      is_resting: f_15,
+      relayed: f_16,
+      grants_covered: f_17,
     };
     Ok(ret)
   }
@@ -5031,6 +5165,21 @@ impl TSerializable for Report {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_resting {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 15))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.relayed {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 16))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.grants_covered {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 17))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5053,6 +5202,9 @@ impl Default for Report {
       declared: Some(Vec::new()),
       served: Some(Vec::new()),
       grants: Some(false),
+      is_resting: Some(false),
+      relayed: None,
+      grants_covered: Some(false),
     }
   }
 }
@@ -8471,8 +8623,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8547,8 +8699,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8616,8 +8768,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = i_prot.read_bytes()?;
-            val.push(list_elem_35);
+            let list_elem_36 = i_prot.read_bytes()?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8692,8 +8844,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9181,8 +9333,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9557,8 +9709,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -9837,8 +9989,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9913,8 +10065,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9984,8 +10136,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = i_prot.read_bytes()?;
-            val.push(list_elem_41);
+            let list_elem_42 = i_prot.read_bytes()?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10069,8 +10221,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_43 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -103,6 +103,7 @@ impl Restart {
             self.view.rebalance().agree_on(replicas, stops_on_split);
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
+        promises.ignore_if_outdated(&saved.processes);
         // A sync makes the storage engine check its free space. On a full disk the engine then releases the
         // space that it holds in reserve, which makes room for the promise file.
         promises.on_full_disk(move || _ = storage.disk().sync());

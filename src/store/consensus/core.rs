@@ -1,15 +1,17 @@
 //! `Core`: the consensus state machine of one node.
 //!
 //! The core does no I/O. Time and randomness are passed in as arguments, and all times are milliseconds on
-//! this node's clock. This file has the state and the outputs. `inputs` handles ticks and messages, and
-//! `epoch` chooses the next configuration.
+//! this node's clock. This file has the state and the outputs. `inputs` handles ticks and messages,
+//! `epoch` chooses the next configuration, and `relay` saves calls while there is nothing to choose.
 
 mod epoch;
 mod inputs;
+mod relay;
 
 use std::collections::BTreeSet;
 
-use super::configuration::{Configuration, ExitStatus, ExitStatuses, VotingMember};
+use self::relay::Rest;
+use super::configuration::{Configuration, ExitStatus, ExitStatuses, Voter, VotingMember};
 use super::leases::Leases;
 use super::paxos::{Ballot, PaxosState};
 use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS};
@@ -32,6 +34,7 @@ pub struct Core {
     /// When this node's lease expires. The lease carries over into later epochs while the node is a member.
     lease_until: u64,
     peers: PeerReports,
+    rest: Rest,
     /// What gossip and the store knew at the last tick.
     view: LocalView,
     /// The nodes that run a version without consensus.
@@ -73,6 +76,7 @@ impl Core {
             leases: Leases::new(now),
             lease_until: 0,
             peers: PeerReports::default(),
+            rest: Rest::new(now),
             view,
             older_nodes: BTreeSet::new(),
             served: BTreeSet::new(),
@@ -113,6 +117,7 @@ impl Core {
         let is_behind = oldest_id < Some(self.configuration.stamp);
         Report {
             configuration: is_behind.then(|| self.configuration.clone()),
+            relayed: self.coverage(now),
             ..self.report(now)
         }
     }
@@ -160,23 +165,43 @@ impl Core {
                 .configuration
                 .known()
                 .any(|member| member.voter == self.me.voter),
+            is_steady: self.is_steady(now),
+        })
+    }
+
+    /// Returns true if no member is about to be removed or replaced, as far as this node can tell.
+    fn is_steady(&self, now: u64) -> bool {
+        // A member that has returned is still removed if a vote on its removal has begun, so contact with
+        // all members is not enough.
+        let is_content =
+            |report: &Report| report.synod.accepted.is_none() && report.unheard.is_empty();
+        let is_steady = |member: &VotingMember| {
+            if member.voter == self.me.voter {
+                return *member == self.me;
+            }
+            self.reaches(now, member, CONTACT_MS)
+                && self.current_report_of(member).is_some_and(is_content)
+        };
+        !self.is_deciding() && self.configuration.seats.iter().all(is_steady)
+    }
+
+    /// Returns true if this node wants a next configuration, or has accepted one.
+    fn is_deciding(&self) -> bool {
+        self.waiting.is_some() || self.paxos.accepted.is_some()
+    }
+
+    /// Returns the latest report of `member`, if it shows that the member is running in the current epoch.
+    fn current_report_of(&self, member: &VotingMember) -> Option<&Report> {
+        self.peers.report_of(member.voter).filter(|report| {
+            report.stamp == self.configuration.stamp
+                && report.sender.node == member.node
+                && !report.is_goodbye
         })
     }
 
     /// Returns the part of this node's report that is the same for every receiver. Whenever it changes, the
     /// caller should send it to the other nodes immediately.
     pub fn report(&self, now: u64) -> Report {
-        // A node that was itself cut off or paused has heard from nobody, and would accuse healthy members.
-        // So it lists silent members only after it has been in contact with a quorum for `SILENCE_MS`.
-        let can_judge =
-            now >= self.lacked_quorum_at + SILENCE_MS && now < self.had_quorum_at + CONTACT_MS;
-        let unheard = if can_judge {
-            self.unreachable_members(now, SILENCE_MS)
-                .map(|member| member.voter)
-                .collect()
-        } else {
-            Vec::new()
-        };
         Report {
             sender: self.me.clone(),
             gossip_generation: self.view.generation,
@@ -185,11 +210,28 @@ impl Core {
             configuration: None,
             synod: self.paxos.clone(),
             vote_counts: self.vote_counts(now),
-            unheard,
+            unheard: self.unheard(now),
             fates: self.exit_statuses.clone(),
             served: self.served.clone(),
             grants: false,
+            is_resting: self.rest.is_resting,
+            relayed: None,
+            grants_covered: false,
         }
+    }
+
+    /// Returns the members that this node wants to have removed because they are silent.
+    fn unheard(&self, now: u64) -> Vec<Voter> {
+        // A node that was itself cut off or paused has heard from nobody, and would accuse healthy members.
+        // So it lists silent members only after it has been in contact with a quorum for `SILENCE_MS`.
+        let can_judge =
+            now >= self.lacked_quorum_at + SILENCE_MS && now < self.had_quorum_at + CONTACT_MS;
+        if !can_judge {
+            return Vec::new();
+        }
+        self.unreachable_members(now, SILENCE_MS)
+            .map(|member| member.voter)
+            .collect()
     }
 
     /// Returns true if `member` is this node, or was in contact with it in the last `within` milliseconds.

@@ -41,6 +41,9 @@ const TICK: Duration = Duration::from_millis(50);
 /// so several calls can fail before the lease expires.
 const INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long a caller thread sleeps at a time while its node needs no regular calls. Any change wakes it.
+const REST: Duration = Duration::from_secs(60);
+
 /// The longest time for which an exiting process keeps voting so that the other members can remove it.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -67,7 +70,7 @@ pub struct Consensus {
     calls: Pool<Client>,
     /// Guards the core and its file.
     state: Mutex<State>,
-    /// Notified when this node's report changes, so that the caller threads send it immediately.
+    /// Notified when this node's report or the resting targets change, so that the caller threads act on it.
     changed: Condvar,
     /// The published lease status. It is replaced only while `state` is locked.
     agreement: Arc<Agreement>,
@@ -85,6 +88,8 @@ struct State {
     is_forced: bool,
     /// The core's latest report.
     report: Option<Report>,
+    /// The nodes that need no regular calls, as of the last tick.
+    resting_targets: BTreeSet<Location>,
     /// The addresses of the nodes whose caller threads have ended. `run` still has to join those threads.
     finished_callers: Vec<Location>,
 }
@@ -197,7 +202,9 @@ impl Consensus {
                 }
                 self.stopped.wait_for(TICK);
             }
-            // Wake the callers that are waiting for their next call, so that they notice the stop.
+            // Wake the callers that are waiting for their next call, so that they notice the stop. The lock
+            // ensures that no caller is between its check of `stopped` and its wait.
+            drop(self.state.lock());
             self.changed.notify_all();
             for caller in callers.into_values() {
                 join(caller);
@@ -255,10 +262,16 @@ impl Consensus {
     fn tick(&self) -> Option<BTreeSet<Location>> {
         let view = self.host.local_view()?;
         self.state.lock().is_enabled = true;
-        self.step(|core, now| {
+        let (targets, resting_targets) = self.step(|core, now| {
             core.tick(now, view, random_bits() as u64);
-            core.targets()
-        })
+            (core.targets(), core.resting_targets())
+        })?;
+        let mut state = self.state.lock();
+        if state.resting_targets != resting_targets {
+            state.resting_targets = resting_targets;
+            self.changed.notify_all();
+        }
+        Some(targets)
     }
 
     /// Runs a caller thread, which exchanges reports with `to` for as long as the core lists it as a target.
@@ -278,6 +291,9 @@ impl Consensus {
             state = self.state.lock();
             let is_idle = |state: &mut State| state.report == sent && !self.stopped.is_requested();
             wait_while(&self.changed, &mut state, next_call_at, is_idle);
+            while is_idle(&mut state) && state.resting_targets.contains(to) {
+                self.changed.wait_for(&mut state, REST);
+            }
         }
         state.finished_callers.push(to.clone());
         drop(state);

@@ -24,6 +24,11 @@ pub(super) struct Leases {
     given: BTreeMap<Voter, u64>,
     /// For each member, when this node asked for the latest grant that it has received from the member.
     received: BTreeMap<Voter, u64>,
+    /// On the relay, each member's latest grant to the other members: when this node asked for it, and the
+    /// members to which it does not apply.
+    for_others: BTreeMap<Voter, (u64, Vec<Voter>)>,
+    /// When the lease that the relay has passed on to this node expires.
+    relayed_until: u64,
 }
 
 impl Leases {
@@ -32,6 +37,8 @@ impl Leases {
             since: now,
             given: BTreeMap::new(),
             received: BTreeMap::new(),
+            for_others: BTreeMap::new(),
+            relayed_until: 0,
         }
     }
 
@@ -54,19 +61,49 @@ impl Leases {
     }
 
     /// Returns when this node's lease expires, which is when it stops holding valid grants from a majority of
-    /// the members. Returns 0 if fewer than a majority have given a grant.
+    /// the members, either directly or through the relay. Returns 0 if it has had no lease in this epoch.
     pub fn until(&self, configuration: &Configuration) -> u64 {
-        let members = &configuration.seats;
-        let mut asked_at: Vec<u64> = members
-            .iter()
-            .filter_map(|member| self.received.get(&member.voter))
-            .copied()
-            .collect();
-        // Sort the grants newest first. For n members, the grants at indexes 0 to n / 2 are a majority. The
-        // last of them expires first, and so ends the lease.
-        asked_at.sort_unstable_by(|one, other| other.cmp(one));
-        asked_at
-            .get(members.len() / 2)
-            .map_or(0, |at| at + LEASE_MS)
+        let members = configuration.seats.iter();
+        let asked_at = members.filter_map(|member| self.received.get(&member.voter));
+        majority_until(asked_at.copied().collect(), configuration).max(self.relayed_until)
     }
+
+    /// Records that the member `from` has given a grant to all members except `uncovered`, in reply to a
+    /// request that this node sent as the relay at `asked_at`.
+    pub fn receive_for_others(&mut self, asked_at: u64, from: Voter, uncovered: &[Voter]) {
+        self.for_others.insert(from, (asked_at, uncovered.to_vec()));
+    }
+
+    /// Returns when the lease expires that this node, as the relay, can pass on to `voter`. This node must
+    /// have given `voter` its own grant at the time `now`.
+    pub fn until_for(&self, now: u64, voter: Voter, configuration: &Configuration) -> u64 {
+        // The first member is this node, whose own grant is added below.
+        let others = configuration.seats.iter().skip(1);
+        let asked_at = others
+            .filter_map(|member| self.for_others.get(&member.voter))
+            .filter(|(_, uncovered)| !uncovered.contains(&voter))
+            .map(|(asked_at, _)| *asked_at);
+        majority_until(asked_at.chain([now]).collect(), configuration)
+    }
+
+    /// Records a lease that the relay has passed on to this node.
+    pub fn receive_relayed(&mut self, until: u64) {
+        self.relayed_until = self.relayed_until.max(until);
+    }
+
+    /// Returns when the lease that the relay has passed on expires, or 0 if there has been none.
+    pub fn relayed_until(&self) -> u64 {
+        self.relayed_until
+    }
+}
+
+/// Returns until when a majority of the grants that were requested at the times `asked_at` are valid. Each
+/// grant must come from a different member. Returns 0 if there are too few grants.
+fn majority_until(mut asked_at: Vec<u64>, configuration: &Configuration) -> u64 {
+    // Sort the grants newest first. For n members, the grants at indexes 0 to n / 2 are a majority. The
+    // last of them expires first, and so ends the lease.
+    asked_at.sort_unstable_by(|one, other| other.cmp(one));
+    asked_at
+        .get(configuration.seats.len() / 2)
+        .map_or(0, |at| at + LEASE_MS)
 }

@@ -17,6 +17,7 @@
 //! | quorum | Enough members to choose the next configuration, normally a majority. |
 //! | grant | One member's promise not to help remove another member for the next [`LEASE_MS`]. |
 //! | lease | The right to serve requests. A node has it while it holds grants from a majority. |
+//! | relay | The member that passes grants between the others in a larger cluster (see `core/relay.rs`). |
 //! | absent member | A removed member that may return, and may hold the only replicas of some keys. |
 //! | dormant | Consensus is not in use, and the store takes its members from gossip. |
 //!
@@ -28,7 +29,8 @@
 //!
 //! There is only one message, the [`Report`], which contains the sender's whole state. Each node calls every
 //! other node with its report four times a second, and immediately when the report changes. The reply is the
-//! other node's report. Reports may be lost, duplicated or delayed without harm.
+//! other node's report. Reports may be lost, duplicated or delayed without harm. While a larger cluster has
+//! nothing to decide, only the calls to and from the relay are repeated.
 //!
 //! The members choose each configuration with one instance of single-decree Paxos ([`PaxosState`]). The
 //! fields of a report take the place of the usual messages:
@@ -119,7 +121,7 @@ pub(super) use driver::{Consensus, Host, waits_for};
 pub(super) use file::PromiseFile;
 pub use leases::LEASE_MS;
 pub use paxos::{Ballot, PaxosState};
-pub use report::Report;
+pub use report::{Relayed, Report};
 pub use state::{LeaseStatus, LocalView, Promises};
 
 // The names under which these types were released.

@@ -28,6 +28,8 @@ struct Peer {
     called_at: Option<u64>,
     /// When the peer last answered a call from this node.
     replied_at: Option<u64>,
+    /// When the relay last had contact with the peer on behalf of this node.
+    relayed_at: Option<u64>,
 }
 
 /// The latest report of each voter. Times are milliseconds on this node's clock.
@@ -38,9 +40,9 @@ impl PeerReports {
     /// Stores `report` as its sender's latest report. A new sender is ignored if the table is full.
     pub fn record(&mut self, now: u64, report: &Report, direction: Direction) {
         let voter = report.sender.voter;
-        let (mut called_at, mut replied_at) = match self.0.remove(&voter) {
-            Some(peer) => (peer.called_at, peer.replied_at),
-            None => (None, None),
+        let (mut called_at, mut replied_at, relayed_at) = match self.0.remove(&voter) {
+            Some(peer) => (peer.called_at, peer.replied_at, peer.relayed_at),
+            None => (None, None, None),
         };
         match direction {
             Direction::Request => called_at = Some(now),
@@ -56,8 +58,16 @@ impl PeerReports {
                 report: report.clone(),
                 called_at,
                 replied_at,
+                relayed_at,
             };
             self.0.insert(voter, peer);
+        }
+    }
+
+    /// Records that the relay was in contact with `voter` at the time `at`.
+    pub fn record_relayed_contact(&mut self, at: u64, voter: Voter) {
+        if let Some(peer) = self.0.get_mut(&voter) {
+            peer.relayed_at = peer.relayed_at.max(Some(at));
         }
     }
 
@@ -78,15 +88,17 @@ impl PeerReports {
         self.0.values().map(|peer| &peer.report)
     }
 
-    /// Returns true if calls both to and from `voter` have succeeded in the last `within` milliseconds.
-    pub fn has_contact(&self, now: u64, voter: Voter, within: u64) -> bool {
+    /// Returns the last time by which calls both to and from `voter` had succeeded, here or at the relay.
+    pub fn contact_at(&self, voter: Voter) -> Option<u64> {
+        let peer = self.0.get(&voter)?;
         // The older of the two times decides. A node that can call others but cannot be called is useless
         // as a replica, and would never be removed if one direction were enough.
-        let contact_at = self
-            .0
-            .get(&voter)
-            .and_then(|peer| peer.called_at.min(peer.replied_at));
-        contact_at.is_some_and(|at| now < at + within)
+        peer.called_at.min(peer.replied_at).max(peer.relayed_at)
+    }
+
+    /// Returns true if there has been contact with `voter` in the last `within` milliseconds.
+    pub fn has_contact(&self, now: u64, voter: Voter, within: u64) -> bool {
+        self.contact_at(voter).is_some_and(|at| now < at + within)
     }
 
     /// Returns the reports of the nodes that are in contact, have the configuration `id`, and are not

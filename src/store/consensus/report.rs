@@ -33,4 +33,21 @@ pub struct Report {
     pub served: BTreeSet<NodeId>,
     /// True in a reply if the sender gives the caller a grant. Grants from a majority let the caller serve.
     pub grants: bool,
+    /// True if the sender relies on the relay, and needs no regular calls from other resting members.
+    pub is_resting: bool,
+    /// Set if the sender is the relay.
+    pub relayed: Option<Relayed>,
+    /// True in a reply to the relay if the grant also applies to every member that the request covers.
+    pub grants_covered: bool,
+}
+
+/// What the relay adds to its reports.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Relayed {
+    /// The members that are not in contact with the relay. It covers all other members.
+    pub uncovered: Vec<Voter>,
+    /// The relay has had contact with every covered member within this many milliseconds.
+    pub contact_age_ms: u64,
+    /// In a reply, how long the caller may serve, counted from when it sent its request.
+    pub lease_ms: u64,
 }

@@ -51,4 +51,6 @@ pub struct LeaseStatus {
     pub awaited: Vec<Location>,
     /// True if this node is a member, or an absent member whose keys the cluster may still need.
     pub is_needed: bool,
+    /// True if this node is in contact with all members, and knows of no reason for another decision.
+    pub is_steady: bool,
 }

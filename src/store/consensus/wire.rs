@@ -3,8 +3,9 @@
 use super::configuration::{
     Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, VotingMember,
 };
+use super::leases::LEASE_MS;
 use super::paxos::{Ballot, PaxosState};
-use super::report::Report;
+use super::report::{Relayed, Report};
 use super::state::Promises;
 use crate::diststore as wire;
 use crate::store::placement::NodeId;
@@ -118,6 +119,27 @@ fn from_vote(vote: Option<wire::Vote>) -> Decoded<PaxosState<Configuration>> {
     })
 }
 
+fn to_relayed(relayed: &Relayed) -> wire::Relayed {
+    let uncovered = relayed.uncovered.iter().map(|voter| *voter as i64);
+    wire::Relayed {
+        uncovered: Some(uncovered.collect()),
+        contact_age_ms: Some(relayed.contact_age_ms as i32),
+        lease_ms: Some(relayed.lease_ms as i32),
+    }
+}
+
+fn from_relayed(relayed: wire::Relayed) -> Decoded<Relayed> {
+    let millis = |time: Option<i32>| match time.map(u64::try_from) {
+        Some(Ok(time @ 0..=LEASE_MS)) => Ok(time),
+        _ => Err("a relayed time is missing or out of range"),
+    };
+    Ok(Relayed {
+        uncovered: list(relayed.uncovered, |voter| Ok(voter as u64))?,
+        contact_age_ms: millis(relayed.contact_age_ms)?,
+        lease_ms: millis(relayed.lease_ms)?,
+    })
+}
+
 /// Encodes a report from a node of the cluster named `network`.
 pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
     let with_status = |status: ExitStatus| {
@@ -139,6 +161,9 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         declared: with_status(ExitStatus::Declared),
         served: Some(report.served.iter().map(Into::into).collect()),
         grants: Some(report.grants),
+        is_resting: Some(report.is_resting),
+        relayed: report.relayed.as_ref().map(to_relayed),
+        grants_covered: Some(report.grants_covered),
     }
 }
 
@@ -169,6 +194,9 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         fates: exit_statuses.into_iter().flatten().collect(),
         served: list(report.served, NodeId::try_from)?.into_iter().collect(),
         grants: report.grants.unwrap_or(false),
+        is_resting: report.is_resting.unwrap_or(false),
+        relayed: report.relayed.map(from_relayed).transpose()?,
+        grants_covered: report.grants_covered.unwrap_or(false),
     })
 }
 

@@ -98,7 +98,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     // Without this wait, the node could report that it is settled before it has processed a ring change.
     store.view.wait_for_members(MEMBERS_TIMEOUT);
     let routing = store.view.routing().clone();
-    let phase = match is_decision_due(&store.view.node, &routing) {
+    let phase = match is_decision_due(&store.view, &routing) {
         true => Phase::Installed,
         false => routing.phase(),
     };

@@ -182,9 +182,18 @@ fn local_view(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
     }
 }
 
-/// Returns true if the members are chosen by consensus and differ from the live nodes that gossip reports,
-/// which means that consensus has yet to decide on a change.
-pub(crate) fn is_decision_due(node: &Node, routing: &Routing) -> bool {
-    let placed = routing.current().members().map(|node| &node.location);
-    routing.is_agreed() && !placed.eq(node.snapshot().live.iter().map(|member| &member.location))
+/// Returns true if the members are chosen by consensus and may be about to change. The node must then not
+/// report that it is settled, because an operator takes that as permission to stop the next node.
+pub(crate) fn is_decision_due(view: &View, routing: &Routing) -> bool {
+    let Some(status) = view.agreement.lease_status() else {
+        // Consensus has been suspended, and the rebalance may not have followed yet.
+        return routing.is_agreed();
+    };
+    let (placement, live) = (status.configuration.placement(), view.node.snapshot().live);
+    let placed = placement.iter().map(|node| &node.location);
+    let is_steady = status.is_steady
+        && view.agreement.has_lease(routing.me())
+        && routing.current().members().eq(&placement)
+        && placed.eq(live.iter().map(|member| &member.location));
+    !is_steady
 }

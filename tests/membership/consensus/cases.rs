@@ -18,6 +18,11 @@ fn random_faults(seed: u64) {
         if world.rng.below(3) > 0 {
             world.cuts.clear();
         }
+        // A larger cluster gets the chance to rest, so that faults also strike while leases are relayed.
+        if count >= 6 && world.rng.below(2) == 0 {
+            world.max_delay = 20;
+            world.run(3_000);
+        }
         match world.rng.below(6) {
             0 => world.cut_off(&[one]),
             1 => world.cut_off(&side),

@@ -28,6 +28,8 @@ pub struct Process {
     pub refuses_calls: bool,
     /// Of its clock, in per cent.
     rate: u64,
+    /// Its report at the last tick.
+    sent: Option<Report>,
 }
 
 struct Call {
@@ -110,6 +112,7 @@ impl World {
             paused_until: 0,
             refuses_calls: false,
             rate,
+            sent: None,
         }
     }
 
@@ -179,9 +182,17 @@ impl World {
             .core
             .tick(asked_at, process.sight.clone(), self.rng.bits());
         let caller = process.sight.generation;
+        // Like the driver, send a changed report to all nodes, and otherwise skip the resting ones.
+        let report = Some(process.core.report(asked_at));
+        let mut skipped = process.core.resting_targets();
+        if process.sent != report {
+            process.sent = report;
+            skipped.clear();
+        }
+        skipped.insert(location(from));
         self.check(from);
         for to in 0..self.processes.len() {
-            if to != from && !self.cuts.contains(&(from, to)) {
+            if !skipped.contains(&self.locations[to]) && !self.cuts.contains(&(from, to)) {
                 let request = self.processes[from]
                     .core
                     .request(asked_at, &self.locations[to]);

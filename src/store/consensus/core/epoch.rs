@@ -1,6 +1,7 @@
 //! The course of one epoch on a node: adopting a configuration, granting leases, and choosing the next one.
 
 use super::Core;
+use super::relay::Rest;
 use crate::store::consensus::configuration::{Configuration, Voter, VotingMember};
 use crate::store::consensus::leases::Leases;
 use crate::store::consensus::paxos::PaxosState;
@@ -61,6 +62,7 @@ impl Core {
         // Leases from the previous epoch are still running. A new `Leases` treats every member as having
         // just received a grant, so that the next decision cannot cut such a lease short.
         self.leases = Leases::new(now);
+        self.rest = Rest::new(now);
         self.served.clear();
         self.waiting = None;
     }
@@ -101,6 +103,7 @@ impl Core {
         }
         // A new epoch starts without grants. Taking the maximum keeps the earlier lease running meanwhile.
         self.lease_until = self.lease_until.max(self.leases.until(&self.configuration));
+        self.update_rest(now);
     }
 
     /// Works towards the next configuration, and returns it once it has been chosen.

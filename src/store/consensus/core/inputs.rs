@@ -44,8 +44,16 @@ impl Core {
         self.merge_report(now, request, Direction::Request);
         self.advance(now, random);
         let is_behind = request.stamp < self.configuration.stamp;
+        let grants = self.grant(now, &request.sender);
+        let relayed = if grants {
+            self.relay_to(now, request.sender.voter)
+        } else {
+            None
+        };
         Report {
-            grants: self.grant(now, &request.sender),
+            grants,
+            grants_covered: grants && self.grant_to_covered(now, request),
+            relayed,
             configuration: is_behind.then(|| self.configuration.clone()),
             ..self.report(now)
         }
@@ -67,6 +75,7 @@ impl Core {
             // Measure the grant's lifetime from when the request was sent. The reply may have been delayed,
             // or this process paused, for so long that the sender already regards the grant as expired.
             self.leases.receive(asked_at, sender.voter);
+            self.on_relayed(now, (asked_at, request), reply);
         }
         // The next two checks need a reply that was sent after the current configuration was chosen. That is
         // certain only if this node had the configuration when it asked. An earlier reply could come from a
@@ -113,6 +122,7 @@ impl Core {
     pub fn say_goodbye(&mut self) {
         self.has_said_goodbye = true;
         self.lease_until = 0;
+        self.rest.is_resting = false;
     }
 
     /// Records a member's exit if gossip has proof that the member's process has exited.

@@ -1148,6 +1148,30 @@ class Vote(TBase):
         self.accepted = accepted
 
 
+class Relayed(TBase):
+    """
+    What the relay adds to its reports. The relay is the first member of a large configuration.
+
+    Attributes:
+     - uncovered: The voters that are not in contact with the relay. It covers all other members.
+     - contact_age_ms: The relay has had contact with every covered member within this many milliseconds.
+     - lease_ms: In a reply, the caller may serve for this many milliseconds from the start of the call.
+
+    """
+
+    __slots__ = (
+        'uncovered',
+        'contact_age_ms',
+        'lease_ms',
+    )
+
+
+    def __init__(self, uncovered=None, contact_age_ms=None, lease_ms=None,):
+        self.uncovered = uncovered
+        self.contact_age_ms = contact_age_ms
+        self.lease_ms = lease_ms
+
+
 class Report(TBase):
     """
     A node's whole state in the consensus. Fields from 7 on refer to the configuration in `stamp`.
@@ -1167,6 +1191,9 @@ class Report(TBase):
      - declared: Members that an operator has declared gone.
      - served: While placements follow gossip, the last placement in which the sender served.
      - grants: In a reply, true if the sender grants the caller a lease for two seconds from the start of the call.
+     - is_resting: True if the sender relies on the relay, and needs no regular calls from other resting members.
+     - relayed: Set if the sender is the relay.
+     - grants_covered: In a reply to the relay, true if the grant also applies to every member that the request covers.
 
     """
 
@@ -1185,10 +1212,13 @@ class Report(TBase):
         'declared',
         'served',
         'grants',
+        'is_resting',
+        'relayed',
+        'grants_covered',
     )
 
 
-    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None,):
+    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None,):
         self.network = network
         self.sender = sender
         self.gossip_generation = gossip_generation
@@ -1203,6 +1233,9 @@ class Report(TBase):
         self.declared = declared
         self.served = served
         self.grants = grants
+        self.is_resting = is_resting
+        self.relayed = relayed
+        self.grants_covered = grants_covered
 
 
 class Promises(TBase):
@@ -1554,6 +1587,13 @@ Vote.thrift_spec = (
     (2, TType.STRUCT, 'accepted_in', [Ballot, None], None, ),  # 2
     (3, TType.STRUCT, 'accepted', [Configuration, None], None, ),  # 3
 )
+all_structs.append(Relayed)
+Relayed.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'uncovered', (TType.I64, None, False), None, ),  # 1
+    (2, TType.I32, 'contact_age_ms', None, None, ),  # 2
+    (3, TType.I32, 'lease_ms', None, None, ),  # 3
+)
 all_structs.append(Report)
 Report.thrift_spec = (
     None,  # 0
@@ -1571,6 +1611,9 @@ Report.thrift_spec = (
     (12, TType.LIST, 'declared', (TType.STRUCT, [NodeId, None], False), None, ),  # 12
     (13, TType.LIST, 'served', (TType.STRUCT, [NodeId, None], False), None, ),  # 13
     (14, TType.BOOL, 'grants', None, None, ),  # 14
+    (15, TType.BOOL, 'is_resting', None, None, ),  # 15
+    (16, TType.STRUCT, 'relayed', [Relayed, None], None, ),  # 16
+    (17, TType.BOOL, 'grants_covered', None, None, ),  # 17
 )
 all_structs.append(Promises)
 Promises.thrift_spec = (

@@ -1,0 +1,141 @@
+//! `--on-split stop` in clusters that are large enough to pass their leases through a relay.
+
+use std::time::Duration;
+
+use log::info;
+
+use crate::cluster::{Cluster, client, stats};
+use crate::kernel::Link::{self, Delays, DelaysCalls, Drops};
+use crate::kernel::{Host, eventually, ms, now, sleep, up_to, wait_for_call};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{Scene, next_call};
+use crate::story::hosts_that_logged;
+
+const STOP: &str = "--on-split stop";
+const NO_REPORTS: Link = DelaysCalls("report", ms(12_000));
+/// The member that starts the cluster is the first of every configuration.
+const RELAY: Host = 1;
+/// The members have begun to rest this long after the cluster has settled.
+const CALM: Duration = ms(3_000);
+
+/// Counts the reports that are sent in the next second.
+fn reports_per_second() -> usize {
+    let (end, mut count) = (now() + ms(1_000), 0);
+    while wait_for_call("report", end.saturating_sub(now())).is_some() {
+        count += 1;
+    }
+    info!("{count} reports in a second");
+    count
+}
+
+/// Each member calls the relay four times a second, and is called by it as often.
+fn assert_at_rest(cluster: &Cluster) {
+    sleep(CALM);
+    let others = cluster.running().len() - 1;
+    assert!((6 * others..=9 * others).contains(&reports_per_second()));
+}
+
+#[test]
+fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(6, STOP);
+        assert_at_rest(&cluster);
+        (7..=crate::long::amount(8, 20) as Host).for_each(|host| cluster.start(host));
+        cluster.settle();
+        let hosts = cluster.running();
+        cluster.spoil(&hosts, &hosts, Delays(ms(40)));
+        assert_at_rest(&cluster);
+    });
+}
+
+#[test]
+fn the_members_keep_their_leases_when_the_relay_fails() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(7, STOP);
+        sleep(CALM + up_to(250));
+        [Cluster::kill, Cluster::stop][seed as usize % 2](&cluster, RELAY);
+        let (began, before) = (now(), stats(2).unwrap().placement_id);
+        while stats(2).unwrap().placement_id == before {
+            assert!((2..=7).all(|host| stats(host).unwrap().is_stopped == Some(false)));
+            assert!(now() - began < ms(3_200), "the relay is not removed");
+            sleep(ms(50));
+        }
+        cluster.kill(RELAY);
+        cluster.settle();
+        assert_at_rest(&cluster);
+    });
+}
+
+/// Returns a scene at rest, with the primary of its key and another member. Neither of them is the relay.
+fn resting_scene() -> (Scene, Host, Host) {
+    let (mut scene, [primary, others @ ..]) = Scene::before_join::<6>(STOP);
+    scene.start(primary);
+    scene.settle();
+    sleep(CALM + up_to(250));
+    let other = others.into_iter().find(|host| *host != RELAY).unwrap();
+    (scene, primary, other)
+}
+
+#[test]
+fn a_resting_member_is_removed_as_fast_as_any_other() {
+    simulate(2, || {
+        let (scene, primary, other) = resting_scene();
+        let began = now();
+        scene.split(&[primary], Drops);
+        assert!(scene.put(other));
+        assert!(now() - began < ms(3_200), "{:?}", now() - began);
+        assert_eq!(scene.read(primary), None);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_member_that_cannot_call_the_relay_keeps_its_lease() {
+    simulate(1, || {
+        let (scene, primary, _) = resting_scene();
+        let decisions = hosts_that_logged("agreed on").len();
+        scene.spoil(&[primary], &[RELAY], NO_REPORTS);
+        for _ in 0..50 {
+            assert_eq!(stats(primary).unwrap().is_stopped, Some(false));
+            sleep(ms(100));
+        }
+        assert_eq!(hosts_that_logged("agreed on").len(), decisions);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_relayed_lease_ends_before_the_majority_continues_without_its_holder() {
+    simulate(2, || {
+        let (scene, primary, other) = resting_scene();
+        let (others, before) = ([2, 3, 4, 5], stats(other).unwrap().placement_id);
+        // The others stop resting and lose contact with the primary, but the relay still passes on their
+        // grants to it. Every scenario fails if a node learns of its removal while it has a lease.
+        scene.spoil(&others, &[RELAY], DelaysCalls("report", ms(700)));
+        scene.spoil(&others, &[primary], NO_REPORTS);
+        scene.spoil(&[primary], &others, NO_REPORTS);
+        assert!(eventually(ms(10_000), || stats(other)
+            .unwrap()
+            .placement_id
+            != before));
+        assert!(scene.put(other));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_relayed_lease_that_has_waited_while_its_holder_hung_is_no_lease() {
+    simulate(2, || {
+        let (scene, primary, other) = resting_scene();
+        let reader = client(primary);
+        scene.judge.read(&reader, &scene.key).unwrap();
+        assert!((0..100).any(|_| next_call("report") == (primary, RELAY)));
+        scene.stop(primary);
+        sleep(ms(100));
+        scene.split(&[primary], Drops);
+        assert!(scene.put(other));
+        scene.resume(primary);
+        assert!(scene.judge.read(&reader, &scene.key).is_err());
+        scene.finish();
+    });
+}

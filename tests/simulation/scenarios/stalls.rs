@@ -1,0 +1,118 @@
+//! `--on-split stop`: faults that need not stall the cluster do not, and `settled` means that a node may go.
+
+use std::fs;
+
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
+
+use crate::cluster::location;
+use crate::kernel::Link::{Delays, DelaysCalls, Drops, Rejects};
+use crate::kernel::{any, eventually, ms, now, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{Scene, next_call};
+use crate::story::{has_logged, hosts_that_logged};
+
+const STOP: &str = "--on-split stop";
+
+#[test]
+fn a_node_leaves_although_its_link_to_one_member_is_cut() {
+    simulate_seeds(4, |seed| {
+        let (scene, [leaver, second, third, last]) = Scene::of(STOP);
+        let (other, link) = (any(&[second, last]), [Drops, Rejects][seed as usize % 2]);
+        scene.spoil(&[leaver], &[other], link);
+        scene.spoil(&[other], &[leaver], link);
+        // The cut is either still unknown when the node leaves, or already has a detour.
+        sleep(ms([0, 4_000][seed as usize / 2 % 2]));
+        scene.interrupt(leaver);
+        assert!(eventually(ms(8_000), || scene.end(leaver) == Some(0)));
+        assert!(has_logged(leaver, "handoff complete"));
+        assert!(scene.put(other) && scene.put(third));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_stalls_briefly_is_not_mistaken_for_a_cut_link() {
+    simulate(2, || {
+        let (scene, hosts) = Scene::of::<5>(STOP);
+        for _ in 0..8 {
+            let host = any(&hosts);
+            scene.stop(host);
+            sleep(ms(700) + up_to(300));
+            scene.resume(host);
+            sleep(ms(500));
+        }
+        assert!(hosts_that_logged("is cut").is_empty());
+        scene.finish();
+    });
+}
+
+#[test]
+fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
+    simulate(2, || {
+        let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+        sleep(ms(2_000));
+        let outdated = fs::read("1/promises").unwrap();
+        scene.kill(1);
+        scene.start(1);
+        for (old, new) in [(2, 4), (3, 5)] {
+            scene.start(new);
+            scene.settle();
+            scene.leave(old);
+        }
+        scene.settle();
+        // A release without consensus would have left the directories like this.
+        for host in [1, 4, 5] {
+            scene.kill(host);
+            fs::remove_file(format!("{host}/promises")).unwrap();
+        }
+        fs::write("1/promises", outdated).unwrap();
+        for host in [4, 5, 1] {
+            scene.start(host);
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_store_is_not_called_settled_while_a_member_is_about_to_be_removed() {
+    simulate(3, || {
+        let (scene, [returns, second, third]) = Scene::of(STOP);
+        sleep(ms(3_000));
+        let decisions = || hosts_that_logged("agreed on").len();
+        let before = decisions();
+        // The member keeps getting grants, so the vote on its removal has to wait for them to expire.
+        scene.spoil(
+            &[second, third],
+            &[returns],
+            DelaysCalls("report", ms(12_000)),
+        );
+        sleep(ms(3_300));
+        scene.heal();
+        let is_settled = || {
+            let status = StoreStatus::ask_once(&Dialer::default(), &location(second), None);
+            status.is_ok_and(|status| status.is_safe() && status.nodes.len() == 3)
+        };
+        assert!(eventually(ms(20_000), is_settled));
+        let when_settled = decisions();
+        sleep(ms(5_000));
+        assert!(decisions() > before, "the member was never removed");
+        assert_eq!(decisions(), when_settled);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_is_unavailable_for_about_one_lease_after_a_kill() {
+    simulate(2, || {
+        let (scene, hosts @ [primary, next, _]) = Scene::of(STOP);
+        scene.spoil(&hosts, &hosts, Delays(up_to(3)));
+        sleep(ms(3_000));
+        next_call("report");
+        let began = now();
+        scene.kill(primary);
+        assert!(scene.put(next));
+        assert!(now() - began < ms(3_000), "{:?}", now() - began);
+        scene.finish();
+    });
+}
