@@ -105,6 +105,8 @@ pub struct Membership {
     timers: Timers,
     /// Running indirect probes, by target.
     indirect_probes: BTreeMap<Location, IndirectProbe>,
+    /// The members whose hosts accepted the connection of the latest failed call.
+    accepting: BTreeSet<Location>,
     /// The members that have replied to a helper but not to this node, each with that helper and the time
     /// at which the link counts as cut.
     doubted_links: BTreeMap<Location, (Location, Duration)>,
@@ -197,6 +199,7 @@ impl Membership {
             suspect_since: BTreeMap::new(),
             timers: Timers::default(),
             indirect_probes: BTreeMap::new(),
+            accepting: BTreeSet::new(),
             doubted_links: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             out_of_reach: BTreeMap::new(),

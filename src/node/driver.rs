@@ -177,6 +177,8 @@ impl Node {
         }
         Some(outcome.map_err(|e| {
             debug!("{e}");
+            let was_accepted = matches!(e, Error::Timeout(..));
+            self.decide(|membership, _| membership.note_connection(peer, was_accepted));
             self.failure_of(peer, &e)
         }))
     }

@@ -211,14 +211,19 @@ impl Shared {
 
     /// Collects the events of the membership.
     pub fn collect(&self, state: &mut State) {
-        let events = state.membership.events();
+        let mut events = state.membership.events();
         if events.is_empty() {
             return;
         }
         let (membership, dialer) = (&state.membership, self.endpoint.dialer());
         self.generation.store(membership.generation(), Release);
         let cut = membership.cut_links();
-        *dialer.detours() = cut.map(|(peer, via)| (peer.clone(), via.clone())).collect();
+        let detours = cut.map(|(peer, via)| (peer.clone(), via.clone())).collect();
+        let known = mem::replace(&mut *dialer.detours(), detours);
+        // A cut link is reported once, not each time that a different helper is the first to reply.
+        events.retain(|event| {
+            !matches!(event.kind, EventKind::LinkCut(_)) || !known.contains_key(&event.location)
+        });
         let time = self.now().unix_millis;
         events.iter().for_each(|event| state.note(event, time));
         state.collected += events.len();

@@ -221,6 +221,7 @@ impl Membership {
     /// Marks the link to a member as not cut, because the member has replied directly or is gone.
     pub(super) fn end_cut_link(&mut self, peer: &Location) {
         self.urgent.remove(peer);
+        self.accepting.remove(peer);
         self.doubted_links.remove(peer);
         if self.cut_links.remove(peer).is_some() {
             self.push_event(peer, EventKind::LinkRestored);

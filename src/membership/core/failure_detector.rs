@@ -57,7 +57,20 @@ const WORST_HEALTH: u32 = 3;
 /// The shortest time that a member gets to reply directly after it has replied to a helper.
 const SECOND_CHANCE: Duration = Duration::from_millis(100);
 
+/// Replaces `SECOND_CHANCE` if the member's host still accepts connections. The kernel does that even for a
+/// process that gets no processor time, so the link is probably intact.
+const BUSY_CHANCE: Duration = Duration::from_secs(5);
+
 impl Membership {
+    /// Records whether the connection was established for a call to `peer` that has just failed.
+    pub(crate) fn note_connection(&mut self, peer: &Location, was_accepted: bool) {
+        if was_accepted && self.may_be_called(peer) {
+            self.accepting.insert(peer.clone());
+        } else {
+            self.accepting.remove(peer);
+        }
+    }
+
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
         match &call.purpose {
@@ -123,10 +136,17 @@ impl Membership {
         // On a busy host, a call can time out although the link works, and a detour would only add load.
         // The helper's reply needed two calls, so it shows how long a single call can take at present.
         let now = self.now.monotonic;
-        let patience = SECOND_CHANCE.max((now - asked_at) * 2) * (self.local_health + 1);
+        let patience = if self.accepting.contains(peer) {
+            BUSY_CHANCE
+        } else {
+            SECOND_CHANCE.max((now - asked_at) * 2)
+        };
+        let mut due = now + patience * (self.local_health + 1);
+        if let Some((_, earlier)) = self.doubted_links.get(peer) {
+            due = due.min(*earlier);
+        }
         self.doubted_links
-            .entry(peer.clone())
-            .or_insert((helper.clone(), now + patience));
+            .insert(peer.clone(), (helper.clone(), due));
         self.probe_soon(peer);
     }
 

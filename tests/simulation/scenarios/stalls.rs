@@ -48,6 +48,17 @@ fn a_node_that_stalls_briefly_is_not_mistaken_for_a_cut_link() {
 }
 
 #[test]
+fn a_link_is_not_cut_merely_because_replies_are_late() {
+    simulate(1, || {
+        let (scene, _) = Scene::of::<3>(STOP);
+        scene.spoil(&[1, 2], &[1, 2], DelaysCalls("exchange", ms(700)));
+        sleep(ms(4_000));
+        assert!(hosts_that_logged("is cut").is_empty());
+        scene.finish();
+    });
+}
+
+#[test]
 fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
     simulate(2, || {
         let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
