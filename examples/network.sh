@@ -15,7 +15,10 @@ stop() {
     for id in $ids; do kill "$id" 2>/dev/null || true; done
     wait
 }
-trap stop INT TERM EXIT
+trap stop EXIT
+trap 'exit 143' TERM
+# A script that runs this one stops at Ctrl-C only if this one dies of the signal.
+trap 'stop; kill -s INT $$' INT
 
 # Starts a node and waits until it is serving. Returns 1 if one of its ports is in use.
 start() {

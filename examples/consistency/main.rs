@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use thrifty_p2p::cli::TlsOptions;
+use thrifty_p2p::cli::{TlsOptions, end_on_signals};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::plural::counted;
@@ -39,9 +39,6 @@ const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time allowed for the final reads and for deleting the keys.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The exit status after a second ctrl-C.
-const INTERRUPTED: i32 = 130;
 
 /// The exit statuses, for `--help`.
 const STATUSES: &str = "Exit status: 0 if no call failed and there was no violation, 1 if a call \
@@ -88,14 +85,7 @@ fn run(options: Options) -> Result<Report, Error> {
     let workload = Workload::start(&name, WRITERS, READERS, connect);
 
     let stop = Shutdown::new();
-    let on_signal = stop.clone();
-    let on_signal = move || {
-        if on_signal.is_requested() {
-            std::process::exit(INTERRUPTED);
-        }
-        on_signal.request();
-    };
-    ctrlc::set_handler(on_signal).map_err(|e| Error::Usage(e.to_string()))?;
+    end_on_signals(&stop, || "the keys of this run stay in the store".into());
 
     let duration = options.seconds.map(Duration::from_secs);
     let began = Instant::now();

@@ -13,19 +13,18 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 
 use super::FAILED;
+use super::delivery::{die_if_aborted, make_abortable, set_handler};
 use crate::error::Error;
 
-/// The exit status after any signal. Shells use this number for SIGINT.
+/// The exit status after a signal. A shell shows the same number for a command that has died of SIGINT.
 pub(super) const INTERRUPTED: i32 = 130;
 
 /// The last state that a waiting command observed. The error message of `--timeout` includes it.
 static LAST_SEEN: Mutex<String> = Mutex::new(String::new());
 
-/// The cleanup that must run before the process exits.
+/// The cleanup that must run before the process exits. The lock is held while the cleanup runs, so that another
+/// thread cannot end the process in the middle of it.
 static UNDO: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
-
-/// The current signal handler. The lock is held while the handler runs.
-static ON_SIGNAL: Mutex<Option<Box<dyn FnMut() + Send>>> = Mutex::new(None);
 
 /// A guard that runs the cleanup registered with [`undo_at_end`] when it is dropped.
 #[must_use]
@@ -38,10 +37,10 @@ impl Drop for Undo {
 }
 
 /// Registers `undo` as the cleanup of this process. It runs at most once: when the returned guard is dropped,
-/// or earlier if a signal or `--timeout` makes the process exit.
+/// or earlier if a signal or `--timeout` makes the process exit. After Ctrl-C, the process then dies of SIGINT.
 pub fn undo_at_end(undo: impl FnOnce() + Send + 'static) -> Undo {
     *UNDO.lock() = Some(Box::new(undo));
-    set_handler(|| end(INTERRUPTED));
+    abort_on_signals();
     Undo(())
 }
 
@@ -61,19 +60,28 @@ pub(crate) fn say_if_interrupted(
     how_far: impl FnOnce() -> String + Send + 'static,
 ) -> Interruptible {
     *UNDO.lock() = Some(Box::new(|| error!("interrupted; {}", how_far())));
-    set_handler(|| end(INTERRUPTED));
+    abort_on_signals();
     Interruptible(())
 }
 
-fn undo() {
-    let undo = UNDO.lock().take();
-    undo.into_iter().for_each(|undo| undo());
+fn abort_on_signals() {
+    make_abortable();
+    set_handler(|| end(INTERRUPTED));
 }
 
-/// Runs the cleanup, flushes the log and exits with `status`.
+fn undo() {
+    let mut registered = UNDO.lock();
+    if let Some(undo) = registered.take() {
+        undo();
+    }
+}
+
+/// Runs the cleanup, flushes the log and exits with `status`. Dies of SIGINT instead if Ctrl-C has aborted the
+/// command.
 pub(super) fn end(status: i32) -> ! {
     undo();
     super::log::flush();
+    die_if_aborted();
     crate::sys::process::exit(status)
 }
 
@@ -125,26 +133,4 @@ pub(crate) fn end_with_reader() -> Result<(), Error> {
     };
     let watch = thread::Builder::new().name("reader".into()).spawn(wait);
     watch.map(drop).map_err(Error::Io)
-}
-
-/// Installs `on_signal` as the handler of SIGINT (Ctrl-C), SIGTERM and SIGHUP. Replaces the previous handler.
-pub(super) fn set_handler(on_signal: impl FnMut() + Send + 'static) {
-    #[cfg(feature = "testing")]
-    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
-        return kernel.set_signal_handler(Box::new(on_signal));
-    }
-    let before = ON_SIGNAL.lock().replace(Box::new(on_signal));
-    let call = || {
-        ON_SIGNAL
-            .lock()
-            .iter_mut()
-            .for_each(|on_signal| on_signal())
-    };
-    if before.is_none()
-        && let Err(e) = ctrlc::set_handler(call)
-    {
-        error!(
-            "cannot install a signal handler, so a signal will kill this process without cleanup: {e}"
-        );
-    }
 }

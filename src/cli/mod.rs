@@ -4,6 +4,7 @@
 
 mod arguments;
 mod common;
+mod delivery;
 mod exit;
 mod limits;
 mod log;
@@ -35,8 +36,10 @@ pub use exit::{Undo, keeps_waiting, undo_at_end};
 pub(crate) use exit::{end_with_reader, say_if_interrupted};
 pub use limits::LimitOptions;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
-pub(crate) use signals::{end_as_first_process, end_node_on_signals, end_while_starting};
-pub use signals::{end_on_signals, end_with_success};
+pub(crate) use signals::{
+    abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
+};
+pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
 pub(crate) use streams::open_file;
 pub use streams::{open, stdout};
 pub use watch::{View, watch};
@@ -218,6 +221,7 @@ fn run_command<O: FromArgMatches, T: Termination>(
         }
     };
     log::flush();
+    delivery::die_if_aborted();
     status
 }
 

@@ -1,4 +1,5 @@
-//! Signal handling. The first signal makes a node leave gracefully, and the second makes it exit immediately.
+//! What each kind of command does on a signal. For example, the first signal makes a node leave gracefully, and
+//! the second makes it exit immediately.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -6,7 +7,8 @@ use std::time::Duration;
 use log::{error, info};
 use nix::sys::signal::{SigSet, Signal};
 
-use super::exit::{INTERRUPTED, end, set_handler};
+use super::delivery::{make_abortable, set_handler};
+use super::exit::{INTERRUPTED, end};
 use crate::node::Node;
 use crate::shutdown::Shutdown;
 use crate::sys::Instant;
@@ -64,6 +66,7 @@ fn leave_or_end(
         let age = first.get_or_init(Instant::now).elapsed();
         if age >= REPEATED_AFTER {
             error!("exiting immediately: {}", at_risk());
+            make_abortable();
             end(INTERRUPTED);
         }
         if !shutdown.is_requested() {
@@ -77,6 +80,26 @@ fn leave_or_end(
 /// they are interrupted and have no work to finish.
 pub fn end_with_success() {
     set_handler(|| end(0));
+}
+
+/// Like [`end_with_success`], except that Ctrl-C makes the process die of SIGINT, which stops a calling script.
+pub(crate) fn abort_or_end_with_success() {
+    make_abortable();
+    end_with_success();
+}
+
+/// Calls `stop` on SIGINT (Ctrl-C), SIGTERM or SIGHUP, so that a command can cut its work short and still print its
+/// results. After Ctrl-C, [`run`](super::run) then dies of SIGINT instead of returning, which stops a calling
+/// script. A second signal, at least half a second later, ends the process immediately.
+pub fn finish_early_on_signals(stop: impl Fn() + Send + 'static) {
+    let first = OnceLock::new();
+    make_abortable();
+    set_handler(move || {
+        if first.get_or_init(Instant::now).elapsed() >= REPEATED_AFTER {
+            end(INTERRUPTED);
+        }
+        stop();
+    });
 }
 
 /// Blocks SIGHUP if the process was started with that signal ignored, as `nohup` does. Otherwise installing our

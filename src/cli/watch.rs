@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use console::Term;
 use nix::poll::{PollFd, PollFlags, poll};
-use nix::sys::termios::{InputFlags, LocalFlags, SetArg, tcgetattr, tcsetattr};
+use nix::sys::termios::{
+    _POSIX_VDISABLE, InputFlags, LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr,
+};
 
 use super::{Undo, print_parts, undo_at_end};
 use crate::error::Error;
@@ -56,22 +58,29 @@ impl Terminal {
         }
         let before = tcgetattr(&stdin).ok()?;
         let mut raw = before.clone();
-        // Turning off ISIG delivers Ctrl-C as an ordinary byte, so that we can restore the terminal first.
-        raw.local_flags &= !(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
+        raw.local_flags &= !(LocalFlags::ICANON | LocalFlags::ECHO);
+        // Ctrl-C remains a signal, because it must also reach the shell of a calling script. The keys that suspend
+        // or quit a process are turned off, because their signals would not restore the terminal.
+        for key in [
+            SpecialCharacterIndices::VSUSP,
+            SpecialCharacterIndices::VQUIT,
+        ] {
+            raw.control_chars[key as usize] = _POSIX_VDISABLE;
+        }
         // Turn off flow control. Otherwise Ctrl-S would block our writes, and the command could not exit.
         raw.input_flags &= !InputFlags::IXON;
-        tcsetattr(&stdin, SetArg::TCSANOW, &raw).ok()?;
         let undo = undo_at_end(move || {
             // These calls only fail if the terminal is gone, and then there is nothing to restore.
             let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &before);
             let _ = print_parts(&[LEAVE]);
         });
+        tcsetattr(&stdin, SetArg::TCSANOW, &raw).ok()?;
         print_parts(&[ENTER]).ok()?;
         Some(Terminal { _undo: undo })
     }
 
-    /// Waits for input until the next refresh. Returns true if the user pressed `q`, Ctrl-C or Ctrl-D, or if
-    /// stdin was closed.
+    /// Waits for input until the next refresh. Returns true if the user pressed `q` or Ctrl-D, or if stdin was
+    /// closed. Ctrl-C counts too, on a terminal that was already set not to turn it into a signal.
     fn is_quit(&self) -> bool {
         let stdin = io::stdin();
         let mut polled = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];

@@ -96,6 +96,11 @@ fn replace(
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let mut name = path.clone().into_os_string();
     name.push(format!(".{}.partial", std::process::id()));
+    let partial = name.clone();
+    let _undo = cli::undo_at_end(move || {
+        // After a successful dump the file has been renamed, so this call is expected to fail.
+        let _ = fs::remove_file(partial);
+    });
     let mut file = match File::create(&name) {
         Err(e) if is_forbidden(&e) => {
             let mut file = File::create(&path).map_err(failed)?;
@@ -108,11 +113,6 @@ fn replace(
         }
         created => created.map_err(failed)?,
     };
-    let partial = name.clone();
-    let _undo = cli::undo_at_end(move || {
-        // After a successful dump the file has been renamed, so this call is expected to fail.
-        let _ = fs::remove_file(partial);
-    });
     if let Ok(last) = path.metadata() {
         file.set_permissions(last.permissions()).map_err(failed)?;
     }

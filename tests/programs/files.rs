@@ -1,6 +1,7 @@
 //! Do the programs take files as people have them, and what other programs print?
 
 use std::io::Write;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
@@ -186,8 +187,13 @@ fn a_load_that_is_interrupted_says_how_far_it_came() {
     let has = |key: &str| run("storeget", &["-h", node.at(), key]).status.success();
     eventually("the second batch has begun", SOON, || has("101"));
     kill(Pid::from_raw(load.id() as i32), Signal::SIGINT).unwrap();
-    let (code, stderr) = ended(&load.wait_with_output().unwrap());
-    assert_eq!(code, Some(130), "{stderr}");
+    let output = load.wait_with_output().unwrap();
+    let (_, stderr) = ended(&output);
+    assert_eq!(
+        output.status.signal(),
+        Some(Signal::SIGINT as i32),
+        "{stderr}"
+    );
     let (_, line) = stderr.split_once("everything up to line ").expect(&stderr);
     assert!(has(line.split(',').next().unwrap()), "{stderr}");
 }

@@ -17,5 +17,6 @@ mod output;
 mod page;
 mod readme;
 mod shell;
+mod signals;
 mod storebench;
 mod terminal;

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -11,6 +12,7 @@ use std::time::Instant;
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, eventually, program, run};
 use nix::pty::openpty;
+use nix::sys::signal::Signal;
 use nix::sys::termios::tcgetattr;
 use serde_json::Value;
 use thrifty_p2p::client::StoreClient;
@@ -28,7 +30,9 @@ impl OnTerminal {
     fn start(name: &str, arguments: &[&str]) -> OnTerminal {
         let pty = openpty(None, None).unwrap();
         let stdio = || Stdio::from(pty.slave.try_clone().unwrap());
-        let child = Command::new(program(name))
+        // Only the controlling terminal of a process turns Ctrl-C into a signal.
+        let child = Command::new("setsid")
+            .args(["--ctty", program(name)])
             .args(arguments)
             .stdin(stdio())
             .stdout(stdio())
@@ -90,7 +94,10 @@ fn a_watched_status_is_redrawn_until_q_and_the_terminal_is_as_before() {
             });
             let raw = tcgetattr(&shown.slave).unwrap();
             shown.keyboard.write_all(key.as_bytes()).unwrap();
-            assert!(shown.ends());
+            assert_eq!(shown.ends(), key == "q");
+            let signal = shown.child.wait().unwrap().signal();
+            assert_eq!(signal == Some(Signal::SIGINT as i32), key != "q");
+            shown.wait_for("\x1b[?1049l");
             let after = tcgetattr(&shown.slave).unwrap();
             let new = tcgetattr(&openpty(None, None).unwrap().slave).unwrap();
             assert_ne!(raw.local_flags, new.local_flags);
@@ -100,11 +107,11 @@ fn a_watched_status_is_redrawn_until_q_and_the_terminal_is_as_before() {
 }
 
 #[test]
-fn q_ends_a_watched_status_after_ctrl_s() {
+fn q_ends_a_watched_status_after_ctrl_s_ctrl_z_and_ctrl_backslash() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let mut shown = OnTerminal::start("storestatus", &["-h", node.at(), "--watch"]);
     shown.wait_for("Press q to quit");
-    shown.keyboard.write_all(b"\x13q").unwrap();
+    shown.keyboard.write_all(b"\x13\x1a\x1cq").unwrap();
     assert!(shown.ends());
 }
 

@@ -1,8 +1,11 @@
 //! Does a real signal end a node that is leaving? The simulator has the other cases of a leave.
 
+use std::os::unix::process::ExitStatusExt;
+
 use crate::common::load::machine;
 use crate::common::stores::{Stores, stats};
 use crate::common::{SOON, eventually};
+use nix::sys::signal::Signal;
 use thrifty_p2p::client::StoreClient;
 
 /// Writes this many keys through the first node.
@@ -37,7 +40,11 @@ fn a_second_signal_ends_a_node_at_once_and_logs_what_is_at_risk() {
                 status.is_some()
             },
         );
-        assert_eq!(status.and_then(|status| status.code()), Some(130));
+        let status = status.unwrap();
+        match signal {
+            "INT" => assert_eq!(status.signal(), Some(Signal::SIGINT as i32)),
+            _ => assert_eq!(status.code(), Some(130)),
+        }
         leaver.wait_for(&format!(
             "exiting immediately: no other node holds the {keys} keys here"
         ));

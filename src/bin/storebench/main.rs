@@ -19,7 +19,6 @@ mod workload;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering::Relaxed;
 
-use log::warn;
 use thrifty_p2p::cli;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
@@ -34,9 +33,6 @@ use report::Report;
 use store::Store;
 use worker::IS_STOPPED;
 
-/// The exit status after a second ctrl-C.
-const INTERRUPTED: i32 = 130;
-
 fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some(echo::SERVE) {
         return echo::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
@@ -46,14 +42,7 @@ fn main() -> ExitCode {
 
 fn bench(mut options: Options) -> Result<ExitCode, Error> {
     let (dialer, peer) = options.client.store_peer()?;
-    let on_signal = || {
-        if IS_STOPPED.swap(true, Relaxed) {
-            std::process::exit(INTERRUPTED);
-        }
-    };
-    if let Err(e) = ctrlc::set_handler(on_signal) {
-        warn!("cannot install a signal handler, so Ctrl-C will exit without a summary: {e}");
-    }
+    cli::finish_early_on_signals(|| IS_STOPPED.store(true, Relaxed));
     if options.workload.forwarded_only {
         let forwarded = keys::forwarded(&dialer, &peer, options.workload.keys)?;
         options.workload.forwarded = Some(forwarded);

@@ -18,14 +18,14 @@ with the second:
   storebench -h localhost:9900 --etcd localhost:2379 --rounds 5 --read-ratio 0
 
 Exit status: 0 on success; 2 if the arguments are invalid; 3 if no suitable node can be reached; 4 if a \
-call failed or timed out; 130 if a second Ctrl-C forced the exit.";
+call failed or timed out; 130 after Ctrl-C, or if a second signal forced the exit.";
 
 /// Measure the throughput and latency of a store
 ///
 /// The benchmark first writes its own keys, which start with `sb/`, and deletes them from the store at the
 /// end. Each worker makes one call at a time. The output shows the rate of operations and latency
 /// percentiles for the store and for any servers that you compare it with. Ctrl-C stops the benchmark and
-/// prints the results so far.
+/// prints the results so far. A second Ctrl-C exits immediately.
 #[derive(Parser)]
 #[command(name = env!("CARGO_BIN_NAME"), version, disable_help_flag = true, after_help = AFTER_HELP)]
 pub struct Options {

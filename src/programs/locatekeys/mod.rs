@@ -89,7 +89,7 @@ fn locate(options: Options) -> Result<(), Error> {
     };
     let (mut watcher, share) = wait_for_share(&options)?;
     if options.follow {
-        cli::end_with_success();
+        cli::abort_or_end_with_success();
     }
     let output = BufWriter::with_capacity(64 * 1024, io::stdout());
     let listing = Arc::new(Mutex::new(Listing::new(

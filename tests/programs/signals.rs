@@ -1,0 +1,143 @@
+//! Does Ctrl-C stop the script that runs a command, after the command has cleaned up?
+
+use std::fs::{self, File};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+use thrifty_p2p::client::StoreClient;
+
+use crate::common::stores::Stores;
+use crate::common::{NodeProcess, SOON, eventually, program, run};
+
+/// A Bash script in a process group of its own, as a terminal would run it.
+struct Script {
+    shell: Child,
+    directory: TempDir,
+}
+
+impl Script {
+    /// Starts `line`, followed by a command that creates the file `continued`. Stdin stays open.
+    fn start(node: &NodeProcess, line: &str) -> Script {
+        let directory = tempfile::tempdir().unwrap();
+        let programs = Path::new(program("storeload")).parent().unwrap().display();
+        let output = File::create(directory.path().join("output")).unwrap();
+        // Tests that were started in the background ignore SIGINT, and Bash would inherit that.
+        let shell = Command::new("env")
+            .args(["--default-signal=INT", "bash", "-c"])
+            .arg(format!("PATH={programs}:$PATH; {line}; touch continued"))
+            .env("THRIFTY_PEER", node.at())
+            .current_dir(&directory)
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(output.try_clone().unwrap())
+            .stderr(output)
+            .spawn()
+            .unwrap();
+        Script { shell, directory }
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.directory.path().join("output")).unwrap()
+    }
+
+    fn has_file(&self, ending: &str) -> bool {
+        let mut files = fs::read_dir(&self.directory).unwrap().flatten();
+        files.any(|file| file.file_name().to_string_lossy().ends_with(ending))
+    }
+
+    fn wait_for(&self, text: &str) {
+        eventually(text, SOON, || self.output().contains(text));
+    }
+
+    fn group(&self) -> Pid {
+        Pid::from_raw(self.shell.id() as i32)
+    }
+
+    /// Signals all processes of the script, and waits until the shell has ended.
+    fn end_with(&mut self, signal: Signal) -> ExitStatus {
+        killpg(self.group(), signal).unwrap();
+        eventually("the script ends", SOON, || {
+            self.shell.try_wait().unwrap().is_some()
+        });
+        self.shell.wait().unwrap()
+    }
+
+    #[track_caller]
+    fn stops_at_ctrl_c(&mut self) {
+        let status = self.end_with(Signal::SIGINT);
+        assert!(!self.has_file("continued"), "{}", self.output());
+        assert_eq!(status.signal(), Some(Signal::SIGINT as i32));
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        if let Ok(None) = self.shell.try_wait() {
+            let _ = killpg(self.group(), Signal::SIGKILL);
+            let _ = self.shell.wait();
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_dump_leaves_no_file_and_stops_its_script() {
+    // The dump waits for the frozen member. The other node has no majority, so it cannot remove that member.
+    let stores = Stores::start(2, &["--on-split", "stop"]);
+    stores.nodes[1].signal("STOP");
+    let mut dump = Script::start(&stores.nodes[0], "storedump backup.tsv");
+    eventually("the dump has begun", SOON, || dump.has_file(".partial"));
+    dump.stops_at_ctrl_c();
+    assert!(!dump.has_file(".partial") && !dump.has_file("backup.tsv"));
+}
+
+#[test]
+fn a_load_stops_its_script_even_if_ctrl_c_also_ends_its_input() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let line = r"(seq -f $'%g\tv' 200; exec cat) | storeload -v";
+    let mut load = Script::start(&node, line);
+    load.wait_for("reading TSV");
+    load.stops_at_ctrl_c();
+}
+
+#[test]
+fn a_benchmark_deletes_its_keys_before_it_stops_its_script() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let line = "storebench --keys 10 --connections 1 --warm-up 0 --seconds 600";
+    let mut bench = Script::start(&node, line);
+    let count = || run("storelist", &["-h", node.at(), "--count"]).stdout;
+    eventually("the keys are written", SOON, || count() == b"10\n");
+    bench.stops_at_ctrl_c();
+    assert_eq!(count(), b"0\n");
+}
+
+#[test]
+fn only_ctrl_c_makes_following_keys_a_failure() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let line = format!("locatekeys --follow --of {} apple", node.at());
+    let mut follow = Script::start(&node, &line);
+    follow.wait_for("apple");
+    follow.stops_at_ctrl_c();
+    let mut follow = Script::start(&node, &format!("exec {line}"));
+    follow.wait_for("apple");
+    assert!(follow.end_with(Signal::SIGTERM).success());
+}
+
+#[test]
+fn a_deletion_reports_its_progress_and_exits_with_130_on_other_signals() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let store = StoreClient::new(node.location.clone());
+    store.put(b"a", b"1").unwrap();
+    // The command opens its list after it has installed its handler, and only then does `exec 3>list` return.
+    // The writer of the list outlives the signal, and ends when the script's stdin is closed.
+    let line = "mkfifo list; (trap '' TERM; exec 3>list; echo a >&3; echo opened; read) <&0 & \
+                exec storedel --keys-from list";
+    let mut delete = Script::start(&node, line);
+    delete.wait_for("opened");
+    assert_eq!(delete.end_with(Signal::SIGTERM).code(), Some(130));
+    delete.wait_for("interrupted; deleted at least 0 keys");
+    assert!(store.get(b"a").unwrap().is_some());
+}
