@@ -226,7 +226,7 @@ impl<'a> Writes<'a> {
         }
     }
 
-    /// Logs warnings about all the lines that were skipped.
+    /// Logs warnings about all the lines that were skipped or may have been misread.
     pub fn warn(&self) {
         self.list_bad();
         if self.bad > 0 {
@@ -237,6 +237,9 @@ impl<'a> Writes<'a> {
                 "skipped {} without a key-value pair",
                 counted(self.pairs.empty, "line")
             );
+        }
+        if let Some(warning) = self.pairs.escape_warning() {
+            warn!("{warning}");
         }
         self.loaded().warn();
     }

@@ -91,6 +91,14 @@ impl<'a> Pairs<'a> {
         matches!(&self.parser, Parser::TableReader(table) if table.is_like_dump())
     }
 
+    /// Returns a warning if escapes were decoded in the rows so far, although the file may not be a dump.
+    pub fn escape_warning(&self) -> Option<String> {
+        match &self.parser {
+            Parser::TableReader(table) => table.escape_warning(),
+            Parser::Json(_) => None,
+        }
+    }
+
     /// Returns the next pair, or a message that explains why the next row is bad. Returns `None` at the end of
     /// the file.
     ///
@@ -188,7 +196,7 @@ fn parser_of(
         _ => Origin::of(sample),
     };
     let may_be_json =
-        options.format.is_none() && options.separator.is_none() && origin == Origin::Other;
+        options.format.is_none() && options.separator.is_none() && origin.is_foreign();
     let is_json = options.format == Some(Format::Json);
     let looks_like_json = (may_be_json || is_json) && json::begins(sample)?;
     if is_json || looks_like_json {

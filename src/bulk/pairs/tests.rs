@@ -173,6 +173,7 @@ fn a_doubtful_file_in_the_format_of_a_dump_is_read_as_one_with_a_warning() {
     for (file, option) in [
         (&b"name\tcity\nAda\tRome\n"[..], "--header"),
         (b"Obst\tPreis\na\t1\nb\t2\nc\t3\n", "--header"),
+        (b"Obst\tPreis\na\t1\nb\t2\n", "--header"),
         (b"Values\t\na\t1\n", "--skip-lines 1"),
         (b"a\t\"5\"\" nail\"\n", "--format csv"),
         (b"a\tcaf\xe9\n", "--encoding"),
@@ -182,6 +183,76 @@ fn a_doubtful_file_in_the_format_of_a_dump_is_read_as_one_with_a_warning() {
             pairs.is_like_dump() && pairs.warnings.concat().contains(option),
             "{option}"
         );
+    }
+}
+
+#[test]
+fn a_first_row_that_may_be_data_is_stored_with_any_line_endings() {
+    for (table, pairs) in [
+        ("name\tAda\ncity\tRome\n", "name=Ada city=Rome"),
+        ("motd\thi\nu:1\tAda\nu:2\tBob\n", "motd=hi u:1=Ada u:2=Bob"),
+        ("Obst\tPreis\na\t1\nb\t2\n", "Obst=Preis a=1 b=2"),
+        ("Empty\t\na\t1\n", "Empty= a=1"),
+    ] {
+        assert_eq!(shown(table.as_bytes()), pairs);
+        for file in [
+            table.replace('\n', "\r\n"),
+            table.replace('\n', "\r"),
+            format!("\u{feff}{table}"),
+        ] {
+            assert_eq!(shown(file.as_bytes()), pairs, "{file:?}");
+            let opened = Pairs::open(file.as_bytes(), &ReadOptions::default(), 100).unwrap();
+            assert!(opened.warnings.concat().contains("--no-header"), "{file:?}");
+        }
+    }
+}
+
+fn escape_warning(file: &[u8], format: Option<Format>) -> Option<String> {
+    let options = ReadOptions {
+        format,
+        ..ReadOptions::default()
+    };
+    let mut pairs = Pairs::open(file, &options, 100).unwrap();
+    while let Some(row) = pairs.next().unwrap() {
+        row.unwrap();
+    }
+    pairs.escape_warning()
+}
+
+#[test]
+fn escapes_get_a_warning_unless_the_file_is_a_dump_or_its_format_is_given() {
+    let late = "a\t1\n".repeat(200) + "b\tC:\\temp\n\\\\nas\t2\n";
+    for (file, place) in [
+        (
+            "a\tD:\\reports\\new\n",
+            "1 line, starting with \\r in line 1",
+        ),
+        (&late, "2 lines, starting with \\t in line 201"),
+        ("a\tC:\\x64\r\n", "1 line, starting with \\x64 in line 1"),
+        (
+            "key\tvalue\na\t1\\n\n",
+            "1 line, starting with \\n in line 2",
+        ),
+    ] {
+        let warning = escape_warning(file.as_bytes(), None).expect(file);
+        assert!(warning.contains(place), "{warning}");
+        for format in [Format::Tsv, Format::PlainTsv] {
+            assert_eq!(escape_warning(file.as_bytes(), Some(format)), None);
+        }
+    }
+    let mut pairs = Vec::from_iter((0..8).map(|key| Pair {
+        key: vec![key],
+        value: "1\n2".into(),
+        expires_at: None,
+    }));
+    pairs.sort_by_key(|pair| point(&pair.key));
+    for file in [
+        dumped(DumpFormat::Tsv, &pairs, false),
+        dumped(DumpFormat::Tsv, &pairs[..1], true),
+        "a\tC:\\Users\n".into(),
+        "a,C:\\temp\n".into(),
+    ] {
+        assert_eq!(escape_warning(&file, None), None);
     }
 }
 

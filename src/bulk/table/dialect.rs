@@ -52,7 +52,7 @@ impl Dialect {
         let separator = match (options.separator, options.format) {
             (Some(given), _) => given,
             (_, Some(Format::Tsv | Format::PlainTsv)) => b'\t',
-            (_, None) if origin != Origin::Other => b'\t',
+            (_, None) if !origin.is_foreign() => b'\t',
             (_, None) => separator_of(sample)?.unwrap_or(b'\t'),
             _ => separator_of(sample)?.unwrap_or(b','),
         };
@@ -175,7 +175,9 @@ fn quoting_of(
     };
     let quotes_all = are_paired && !rows.is_empty() && rows.iter().all(|row| row.is_quoted(0));
     let has_quotes = match origin {
-        Origin::Other => quotes_all || quotes(b"\"\t\r\n") || !sample.is_unix && quotes(b","),
+        Origin::Edited | Origin::Other => {
+            quotes_all || quotes(b"\"\t\r\n") || !sample.is_unix && quotes(b",")
+        }
         Origin::Script => quotes_all,
         _ => false,
     };

@@ -30,7 +30,7 @@ impl<'a> Preamble<'a> {
         options: &ReadOptions,
         warnings: &mut Vec<String>,
     ) -> Result<Preamble<'a>, String> {
-        let data = if origin == Origin::Other {
+        let data = if origin.is_foreign() {
             &rows[comments(rows)..]
         } else {
             rows
@@ -93,7 +93,7 @@ fn header_of(rows: &[Row], origin: Origin, options: &ReadOptions) -> Option<usiz
         None if matches!(origin, Origin::Dump | Origin::ShortDump) => None,
         None => first.filter(|at| {
             let row = &rows[*at];
-            has(row, "key") && has(row, "value") || origin == Origin::Other && has_common_names(row)
+            has(row, "key") && has(row, "value") || origin.is_foreign() && has_common_names(row)
         }),
     }
 }
@@ -115,7 +115,7 @@ fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
             .all(|other| other.line + 1 != row.line || other.filled() == 0)
     };
     let below_details =
-        later.filter(|row| is_other && (is_apart(row) || row.filled() > first.filled()));
+        later.filter(|row| origin.is_foreign() && (is_apart(row) || row.filled() > first.filled()));
     let data = below_details.or(rows.iter().find(|row| !is_title(row)))?;
     let is_heading = first
         .field(0)
@@ -127,16 +127,16 @@ fn doubt_of(rows: &[Row], origin: Origin) -> Option<(String, bool)> {
         let doubt = format!(
             "line {line} may be a title (use --skip-lines {above}) or data (use --no-header)"
         );
-        return Some((doubt, is_other || is_set_off && origin == Origin::Script));
+        return Some((doubt, is_other || is_set_off && origin != Origin::ShortDump));
     }
     let is_unlike = match origin {
-        Origin::Other => first.filled() > 1 && is_unlike(first, &rows[1..]),
-        Origin::Script => {
-            rows.len() > 3
+        Origin::Edited | Origin::Other => first.filled() > 1 && is_unlike(first, &rows[1..]),
+        Origin::Script | Origin::ShortDump => {
+            rows.len() > 2
                 && !first.fields().any(has_digit)
                 && rows[1..].iter().all(|row| row.fields().any(is_number))
         }
-        Origin::Dump | Origin::ShortDump => false,
+        Origin::Dump => false,
     };
     let doubt = format!("line {line} may be a header (use --header) or data (use --no-header)");
     (has_common_names(first) || is_unlike).then_some((doubt, is_other))

@@ -3,10 +3,11 @@
 //! The first lines of the file, called the sample, determine how the whole file is read. `origin` guesses what
 //! wrote the file, `dialect` decides how rows are split into fields, `header` finds where the data begins, and
 //! `columns` selects the key and the value. These decisions never change afterwards. A later row that does not
-//! fit them is reported as a bad row.
+//! fit them is reported as a bad row. `escaped` warns about backslashes that may have been misread.
 
 mod columns;
 mod dialect;
+mod escaped;
 mod header;
 mod origin;
 mod rows;
@@ -19,6 +20,7 @@ use super::lines::{Lines, NOT_UTF8, Sample};
 use super::tsv::{BYTE_ORDER_MARK, BadLine, unescape};
 use columns::{Columns, Values};
 use dialect::{Dialect, Quoting, ambiguity, name_of};
+use escaped::Escaped;
 use header::Preamble;
 use rows::{Row, Splitter};
 
@@ -37,6 +39,10 @@ pub(super) struct TableReader {
     has_empty_pair: bool,
     /// If rows may differ in length, this is the minimum number of fields in a row.
     ragged: Option<usize>,
+    /// True if escapes are decoded although the user has not asked for that and the file may not be a dump.
+    guesses_escapes: bool,
+    /// The rows that this guess has changed so far.
+    escaped: Option<Escaped>,
 }
 
 impl TableReader {
@@ -50,6 +56,8 @@ impl TableReader {
             top: 0,
             has_empty_pair: true,
             ragged: None,
+            guesses_escapes: false,
+            escaped: None,
         }
     }
 
@@ -62,10 +70,9 @@ impl TableReader {
         warnings: &mut Vec<String>,
     ) -> Result<TableReader, String> {
         let dialect = Dialect::of(sample, origin, options, warnings)?;
-        let origin = if dialect.quoting == Quoting::Escapes {
-            origin
-        } else {
-            Origin::Other
+        let origin = match dialect.quoting {
+            Quoting::Escapes | Quoting::Unknown => origin,
+            Quoting::Quotes | Quoting::Plain => Origin::Other,
         };
         let rows = dialect.splitter().rows_of(sample);
         if rows.is_empty() {
@@ -76,7 +83,7 @@ impl TableReader {
             });
         }
         let top = Preamble::of(&rows, origin, options, warnings)?;
-        let is_foreign = origin == Origin::Other || top.header.is_some();
+        let is_foreign = origin.is_foreign() || top.header.is_some();
         let is_padded = |row: &&Row| {
             let mut fields = row.fields().enumerate();
             fields.any(|(at, field)| !row.is_quoted(at) && field.trim_ascii() != field)
@@ -100,6 +107,10 @@ impl TableReader {
             dialect,
             splitter: dialect.splitter(),
             ragged: options.is_ragged.then(|| columns.needed()),
+            guesses_escapes: dialect.quoting == Quoting::Escapes
+                && options.format.is_none()
+                && origin != Origin::Dump,
+            escaped: None,
             columns,
             header: top.header.cloned(),
             top: rows[..rows.len() - top.data.len()]
@@ -113,6 +124,11 @@ impl TableReader {
     /// Returns true if every line is parsed as a line of a TSV dump.
     pub fn is_like_dump(&self) -> bool {
         self.dialect.quoting == Quoting::Escapes && self.top == 0
+    }
+
+    /// Returns a warning if escapes were decoded in the rows so far, and the user may not have meant them as such.
+    pub fn escape_warning(&self) -> Option<String> {
+        self.escaped.as_ref().map(Escaped::warning)
     }
 
     pub fn describe(&self) -> String {
@@ -131,7 +147,28 @@ impl TableReader {
     /// Reads the row that begins with the current line.
     pub fn read(&mut self, lines: &mut Lines<'_>) -> io::Result<Parsed> {
         self.splitter.split(lines)?;
-        Ok(self.pair(&self.splitter.row))
+        let row = &self.splitter.row;
+        let parsed = self.pair(row);
+        if self.guesses_escapes
+            && row.line > self.top
+            && parsed.is_ok()
+            && let Some(field) = self.field_with_backslash(row)
+        {
+            self.escaped
+                .get_or_insert_with(|| Escaped::first(row.line, field))
+                .rows += 1;
+        }
+        Ok(parsed)
+    }
+
+    /// Returns the first field that has a backslash, among the fields that become the key and the value.
+    fn field_with_backslash<'a>(&self, row: &'a Row) -> Option<&'a [u8]> {
+        let is_stored = |at: &usize| match self.columns.values {
+            Values::Column(value) => *at == self.columns.key || *at == value,
+            Values::Rest | Values::Dumped => true,
+        };
+        let mut stored = (0..row.len()).filter(is_stored).map(|at| row.field(at));
+        stored.find(|field| field.contains(&b'\\'))
     }
 
     fn pair(&self, row: &Row) -> Parsed {

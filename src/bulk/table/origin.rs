@@ -23,11 +23,19 @@ pub(in crate::bulk) enum Origin {
     /// The file has the format of a dump, but its keys are not in ring order, as in the output of a script. It
     /// is read as a dump unless it has the header `key`, `value`, a title above an empty row, or only quoted keys.
     Script,
+    /// The file has the format of a dump, except for its line endings, byte-order mark or encoding. It is read
+    /// like any other file, but a first row that may be a header is only worth a warning, as it is in a `Script`.
+    Edited,
     /// Any other file. It is rejected if its format is ambiguous.
     Other,
 }
 
 impl Origin {
+    /// Returns true if the file was not written in the exact format of a dump, so its format must be detected.
+    pub fn is_foreign(self) -> bool {
+        matches!(self, Origin::Edited | Origin::Other)
+    }
+
     pub fn of(sample: &Sample) -> Origin {
         let lines = sample.texts();
         let is_marked = lines.first().is_some_and(|line| Mark::of(line).is_some());
@@ -42,7 +50,7 @@ impl Origin {
         };
         match keys.is_sorted_by(|one, next| one < next) {
             true if keys.len() >= CERTAIN => Origin::Dump,
-            _ if !sample.is_unix => Origin::Other,
+            _ if !sample.is_unix => Origin::Edited,
             true => Origin::ShortDump,
             false => Origin::Script,
         }

@@ -40,6 +40,8 @@ pub(super) struct Options {
     pub delete_expired: bool,
 
     /// Input format [default: detected automatically]
+    ///
+    /// Use plain-tsv for a tab-separated file whose backslashes are part of the data, as in Windows paths.
     #[arg(long, value_enum, ignore_case = true, help_heading = FILE)]
     format: Option<Format>,
 
