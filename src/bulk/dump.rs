@@ -66,14 +66,15 @@ impl DumpFormat {
 /// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
 /// within two minutes, or if some keys may be on the other side of a network partition.
 pub fn dump(client: &RingClient, output: impl Write, progress: &Progress) -> Result<(), Error> {
-    dump_as(DumpFormat::Tsv, false, client, output, progress)
+    dump_as(DumpFormat::Tsv, false, b"", client, output, progress)
 }
 
-/// Works like [`dump`], but writes the given format. If `is_marked` is true, it also writes a begin marker
-/// and an end marker, which let a reader detect a truncated file.
+/// Works like [`dump`], but writes the given format, and only the keys that start with `prefix`. If `is_marked`
+/// is true, it also writes a begin marker and an end marker, which let a reader detect a truncated file.
 pub(crate) fn dump_as(
     format: DumpFormat,
     is_marked: bool,
+    prefix: &[u8],
     client: &RingClient,
     mut output: impl Write,
     progress: &Progress,
@@ -84,7 +85,8 @@ pub(crate) fn dump_as(
     };
     write!(output, "{}{}", line(Mark::Begin), format.header()).map_err(Error::Output)?;
     let mut count = 0;
-    let mut scan = NetworkScan::new(client, KeyRange::new(None, None, None), true);
+    let range = KeyRange::new(prefix.to_vec(), None, None);
+    let mut scan = NetworkScan::new(client, range, true);
     while let Some(chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
         let mut pairs = chunk.keys;
         pairs.sort_unstable();

@@ -10,6 +10,7 @@
 
 pub mod dump;
 pub(crate) mod format;
+mod gzip;
 pub(crate) mod json;
 pub mod keys;
 mod lines;

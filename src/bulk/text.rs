@@ -7,7 +7,8 @@
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
-use flate2::read::MultiGzDecoder;
+
+use super::gzip::Unzipped;
 
 /// The maximum number of bytes that are inspected to detect compression and encoding.
 const HEAD: usize = 1024;
@@ -52,7 +53,8 @@ impl<'a> Text<'a> {
         let mut head = read_head(&mut rest)?;
         let is_gzipped = head.starts_with(GZIP);
         if is_gzipped {
-            rest = Box::new(Unzipped(MultiGzDecoder::new(Cursor::new(head).chain(rest))));
+            let zipped = BufReader::with_capacity(BUFFER, Cursor::new(head).chain(rest));
+            rest = Box::new(Unzipped::new(zipped));
             head = read_head(&mut rest)?;
         }
         let unsupported = UNSUPPORTED
@@ -143,18 +145,6 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
 /// Creates an error that blames the content of the file, as opposed to a failure to read it.
 pub(super) fn invalid(message: String) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, message)
-}
-
-/// Decompresses gzip, and reports decompression failures as errors in the content of the file.
-struct Unzipped<R>(MultiGzDecoder<R>);
-
-impl<R: Read> Read for Unzipped<R> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.0.read(bytes).map_err(|e| match e.raw_os_error() {
-            Some(_) => e,
-            None => invalid(format!("the gzip file is truncated or corrupt: {e}")),
-        })
-    }
 }
 
 /// Converts text from another encoding to UTF-8. The buffer passed to `read` must have room for at least one

@@ -19,7 +19,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Termination};
 
-use ::log::error;
+use ::log::{error, warn};
 use clap::{Args, Command, FromArgMatches, Parser};
 use serde_json::Value;
 use thrift::server::TProcessor;
@@ -268,10 +268,24 @@ pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
         [] => "that is empty",
         b"-" => " (to read keys from stdin, use --keys-from -)",
         [b' ', ..] | [.., b' '] => " (the spaces around it are part of the key)",
+        [.., b'*'] => " (* is not a wildcard; storelist lists the keys that have a prefix)",
         _ => "",
     };
     error!("there is no key {}{unseen}", Key::new(key));
     ExitCode::from(MISSING)
+}
+
+/// Logs a hint if `prefix`, which has matched no key, looks like a pattern.
+pub(crate) fn warn_if_pattern(prefix: &[u8]) {
+    let Some(star) = prefix.iter().position(|byte| *byte == b'*') else {
+        return;
+    };
+    let (given, before) = (Key::new(prefix), &prefix[..star]);
+    let advice = match before {
+        [] => String::new(),
+        _ => format!(", so try the prefix \"{}\"", Key::new(before)),
+    };
+    warn!("no key starts with \"{given}\"; * is not a wildcard in a prefix{advice}");
 }
 
 /// Returns the exit status of a conditional write to `key`. Logs an error if the condition was not met.

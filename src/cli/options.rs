@@ -2,6 +2,7 @@
 
 use std::mem::replace;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -189,6 +190,9 @@ impl NodeOptions {
             let message = "--bootstrap starts a new cluster, so it cannot be combined with --host";
             return Err(Error::Usage(message.into()));
         }
+        if !self.bootstrap {
+            refuse_bare_ports(&self.peers)?;
+        }
         let options = match self.port {
             Some(port) => BindOptions::at(port..=port),
             None => BindOptions::default_ports(ports),
@@ -283,6 +287,19 @@ fn peer(text: &str) -> Result<Location, Error> {
     Ok(text.parse()?)
 }
 
+/// Refuses peers such as `-h 9901`, which the resolver would read as the IP address 0.0.38.173. A list that also
+/// has a real host is accepted, because the command can work through that host.
+fn refuse_bare_ports(peers: &[Location]) -> Result<(), Error> {
+    let is_port = |peer: &Location| peer.address().parse::<NonZeroU16>().is_ok();
+    match peers.first() {
+        Some(first) if peers.iter().all(is_port) => Err(Error::Usage(format!(
+            "the peer {port} is a port without a host; for a node on this host, write localhost:{port}",
+            port = first.address()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Parses the value of `--http`, which is either `ADDRESS:PORT` or just a port.
 fn http_address(text: &str) -> Result<SocketAddr, String> {
     let alone = text
@@ -348,6 +365,7 @@ impl ClientOptions {
     /// Finds a peer that offers `service_type`. Returns a dialer, and that peer followed by the other nodes on
     /// its ring.
     fn nodes(&self, service_type: &str) -> Result<(Dialer, Vec<Location>), Error> {
+        refuse_bare_ports(&self.peers)?;
         let dialer = self.dialer()?;
         let found = match &self.peers[..] {
             [] => &[find_peer_of_kind(&dialer, service_type)?],
@@ -405,5 +423,27 @@ impl ClientOptions {
     pub fn ring(&self) -> Result<RingClient, Error> {
         let (dialer, nodes) = self.store_nodes_and_peers()?;
         RingClient::of_any(dialer, &nodes[0], &nodes[1..])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checked(list: &str) -> Result<(), Error> {
+        let peers = Vec::from_iter(list.split(',').map(|text| peer(text).unwrap()));
+        refuse_bare_ports(&peers)
+    }
+
+    #[test]
+    fn a_port_without_a_host_is_refused_unless_another_peer_may_work() {
+        for list in ["9901", "9901,9902"] {
+            let error = checked(list).unwrap_err().to_string();
+            assert!(error.ends_with("write localhost:9901"), "{error}");
+        }
+        // The resolver reads 0 as this host, and a container's name may consist of twelve digits.
+        for list in ["localhost,9901", "0", "0:9901", "123456789012", "127.1"] {
+            assert!(checked(list).is_ok(), "{list}");
+        }
     }
 }

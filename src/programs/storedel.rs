@@ -131,6 +131,9 @@ fn delete_prefix(
         delete(client, &keys, deleted)?;
         cursor = page.cursor;
     }
+    if deleted.load(Relaxed) == 0 {
+        cli::warn_if_pattern(prefix);
+    }
     cli::print(&[
         b"deleted ",
         counted(deleted.load(Relaxed), "key").as_bytes(),

@@ -1,7 +1,10 @@
 //! `storedump`: exports all key-value pairs of a store, in a format that `storeload` reads.
 
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
+use std::net::SocketAddr;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -15,7 +18,7 @@ use clap::{Parser, ValueEnum};
 use log::warn;
 use nix::errno::Errno;
 
-/// Export all key-value pairs of the store to a file or stdout
+/// Export the key-value pairs of the store to a file or stdout
 ///
 /// By default, each line contains a key, a tab and a value, and the lines are ordered by the position of
 /// the key on the ring. Special bytes are escaped as \t, \n, \r, \\, or \x followed by two hexadecimal
@@ -32,6 +35,10 @@ struct Options {
     /// A failed dump therefore leaves FILE unchanged. If the directory does not allow a temporary file,
     /// FILE is overwritten directly.
     file: Option<PathBuf>,
+
+    /// Export only the keys that start with PREFIX [default: export all keys]
+    #[arg(long)]
+    prefix: Option<OsString>,
 
     /// Output format [default: tsv]
     ///
@@ -53,20 +60,49 @@ struct Options {
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        let client = options.client.ring()?;
         let file = options.file.filter(|file| file.as_os_str() != "-");
+        if let Some(name) = file.as_deref().and_then(Path::to_str) {
+            warn_if_not_meant_as_file(name, options.prefix.is_some());
+        }
+        let client = options.client.ring()?;
+        let prefix = options.prefix.unwrap_or_default().into_vec();
         let format = options
             .format
             .unwrap_or_else(|| default_format(file.as_deref()));
         let progress = Progress::of(Some(STRIPES as u64));
         let dump = |output: &mut dyn Write| {
-            progress.shown_while(|| dump_as(format, options.end, &client, output, &progress))
+            progress
+                .shown_while(|| dump_as(format, options.end, &prefix, &client, output, &progress))
         };
         cli::until_closed(match file {
             None => dump(&mut BufWriter::new(cli::stdout()?)),
             Some(path) => replace(&path, dump),
-        })
+        })?;
+        if progress.keys() == 0 {
+            cli::warn_if_pattern(&prefix);
+        }
+        Ok(())
     })
+}
+
+/// Logs a warning if the file name looks like a prefix, which `storelist` takes in the same position, or like the
+/// address of a node. Such a name is still a valid file name that a script may rely on, so it is not refused.
+fn warn_if_not_meant_as_file(name: &str, has_prefix: bool) {
+    if name.starts_with(['/', '.']) {
+        return;
+    }
+    let address = name.replace("localhost:", "127.0.0.1:");
+    if address.parse::<SocketAddr>().is_ok() {
+        warn!(
+            "{name:?} is taken as the file to write; to dump the store at that address, use -h {name}"
+        );
+    } else if !has_prefix && name.ends_with([':', '/', '*']) {
+        warn!(
+            "{name:?} is taken as the file to write, and the dump will contain all keys; to dump only the \
+             keys with a prefix, use --prefix {:?}",
+            name.trim_end_matches('*')
+        );
+    }
 }
 
 /// Returns TSV, regardless of the file name. Logs a warning if the file extension suggests another format.

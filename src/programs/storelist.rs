@@ -39,6 +39,8 @@ struct Options {
     json: bool,
 
     /// Prefix of the keys to list, which may contain any bytes [default: list all keys]
+    ///
+    /// The prefix is not a pattern, so `*` is an ordinary character.
     prefix: Option<OsString>,
 
     #[command(flatten)]
@@ -52,6 +54,9 @@ pub fn main() -> ExitCode {
         let prefix = options.prefix.take().unwrap_or_default().into_vec();
         if options.count {
             let count = client.count(&prefix)?;
+            if count == 0 {
+                cli::warn_if_pattern(&prefix);
+            }
             return cli::print(&[format!("{count}\n").as_bytes()]);
         }
         let output = BufWriter::new(cli::stdout()?);
@@ -68,6 +73,9 @@ fn print_keys(
     let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
         let page = client.list(prefix, &from, MAX_KEYS)?;
+        if from.is_empty() && page.keys.is_empty() && page.cursor.is_none() {
+            cli::warn_if_pattern(prefix);
+        }
         for key in &page.keys {
             output
                 .write_all(&line(key, options))

@@ -1,12 +1,14 @@
 //! `storeput`: writes one key.
 
 use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::cli::{self, ClientOptions};
+use crate::error::Error;
 use crate::store::limits::MAX_VALUE;
 use clap::Parser;
 use jiff::{Span, SpanRelativeTo};
@@ -52,13 +54,12 @@ pub fn main() -> ExitCode {
     super::run(|options: Options| {
         // Connect first. This starts the `--timeout` timer, which must also cover reading the value.
         let store = options.client.store()?;
-        let read = |file: &Path| cli::read_value(cli::open(Some(file))?.0, MAX_VALUE);
         let value = match options.value.map(OsString::into_vec) {
-            None => read(Path::new("-"))?,
+            None => cli::read_value(cli::open(None)?.0, MAX_VALUE)?,
             Some(value) => match value.strip_prefix(b"@") {
                 None => value,
                 Some([b'@', ..]) => value[1..].to_vec(),
-                Some(file) => read(Path::new(OsStr::from_bytes(file)))?,
+                Some(file) => read_file(Path::new(OsStr::from_bytes(file)))?,
             },
         };
         let key = options.key.into_vec();
@@ -69,6 +70,25 @@ pub fn main() -> ExitCode {
             (Some(ttl), version) => store.put_expiring(&key, &value, ttl, version),
         };
         Ok(cli::status_of_condition(&key, result?))
+    })
+}
+
+/// Reads the value that `@FILE` names. If the file cannot be read, the user may have meant the text itself.
+fn read_file(file: &Path) -> Result<Vec<u8>, Error> {
+    let name = file.display();
+    let hint = format!(
+        "a value that starts with @ names a file, so write @@{name} to store the text @{name}"
+    );
+    let (input, _) = cli::open(Some(file)).map_err(|e| match e {
+        Error::Usage(why) => Error::Usage(format!("{why}; {hint}")),
+        other => other,
+    })?;
+    cli::read_value(input, MAX_VALUE).map_err(|e| match e {
+        Error::Io(e) => Error::Io(io::Error::new(
+            e.kind(),
+            format!("cannot read {name}: {e}; {hint}"),
+        )),
+        other => other,
     })
 }
 

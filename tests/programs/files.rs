@@ -89,6 +89,55 @@ fn likely_mistakes_get_a_hint_and_an_import_is_counted() {
 }
 
 #[test]
+fn a_path_that_is_read_as_escapes_gets_a_warning_whose_option_corrects_it() {
+    let shell = Shell::new();
+    shell.write("f", "dir\tD:\\reports\\new\n");
+    for line in ["storeload --check f", "storeload f", "cat f | storeload"] {
+        let (_, warning) = shell.run(0, line);
+        assert_eq!(warning.matches("--format plain-tsv").count(), 1, "{line}");
+    }
+    let (value, _) = shell.run(0, "storeload --format plain-tsv f; storeget dir");
+    assert_eq!(value, "D:\\reports\\new\n");
+}
+
+#[test]
+fn a_dump_takes_a_prefix_and_warns_about_a_file_name_that_looks_like_one() {
+    let shell = Shell::new();
+    shell.write("f", "a\t1\nuser\t2\nuser:1\t3\n");
+    shell.run(0, "storeload f");
+    let (dump, warning) = shell.run(0, "storedump --prefix user: --end");
+    let expected = "# storedump: begin\nuser:1\t3\n# storedump: end of 1 pairs\n";
+    assert_eq!((&*dump, &*warning), (expected, ""));
+    let (lines, warning) = shell.run(0, "storedump user:; wc -l <user:");
+    assert_eq!(lines.trim(), "3");
+    assert!(warning.contains("--prefix \"user:\""), "{warning}");
+    shell.says(0, "storedump $THRIFTY_PEER", "use -h ");
+    assert_eq!(shell.run(0, "storedump ./user:; storedump at-12:00").1, "");
+}
+
+#[test]
+fn a_star_or_an_at_sign_that_is_misunderstood_gets_a_hint() {
+    let shell = Shell::new();
+    shell.run(0, "storeput user:1 a; storeput 'a*b' c; mkdir bob");
+    for command in [
+        "storelist",
+        "storelist --count",
+        "storedump --prefix",
+        "storedel --yes --prefix",
+    ] {
+        shell.says(
+            0,
+            &format!("{command} 'user:*'"),
+            "try the prefix \"user:\"",
+        );
+    }
+    shell.says(1, "storedel 'user:*'", "not a wildcard");
+    assert_eq!(shell.run(0, "storelist 'a*'; storelist none").1, "");
+    shell.says(2, "storeput handle @ada", "write @@ada");
+    shell.says(4, "storeput handle @bob", "write @@bob");
+}
+
+#[test]
 fn a_file_with_bad_lines_stores_nothing_unless_they_are_skipped() {
     let shell = Shell::new();
     shell.write("f", "a\t1\n".repeat(3000) + &"bad\n".repeat(23) + "b\t2\n");

@@ -40,7 +40,12 @@ def given_peers(peers: Collection[str]) -> list[str]:
         if not isinstance(peer, str):
             raise TypeError(f"a peer must be a str such as 'localhost:9900', not {type(peer).__name__}")
     text = ",".join(peers) or os.environ.get("THRIFTY_PEER")
-    return [parse(peer.strip()) for peer in text.split(",")] if text else []
+    names = [parse(peer.strip()) for peer in text.split(",")] if text else []
+    hosts = [split(name)[0] for name in names]
+    # The resolver would read 9901 as the IP address 0.0.38.173.
+    if hosts and all(host.isdecimal() and 0 < int(host) < 65536 for host in hosts):
+        raise ValueError(f"invalid peer {hosts[0]!r}: a port needs a host, as in localhost:{hosts[0]}")
+    return names
 
 
 def split(name: str) -> tuple[str, int]:

@@ -90,7 +90,7 @@ class StoreTest(Case):
     def test_a_peer_without_a_port_is_at_9900(self) -> None:
         names = ["a:9900", "b:1", "::1:9900", "::1:9900", "::1:2"]
         self.assertEqual(given_peers(["a, b:1", "::1", "[::1]", "[::1]:2"]), names)
-        for wrong in ["a:", ":1", "a:0", "a:65536", "http://a:1", "a,,b"]:
+        for wrong in ["a:", ":1", "a:0", "a:65536", "http://a:1", "a,,b", "9901"]:
             self.assertRaisesRegex(ValueError, "invalid peer", given_peers, [wrong])
 
     def test_a_store_is_found_among_the_nodes_of_this_host(self) -> None:
