@@ -1,16 +1,18 @@
 //! Does Ctrl-C stop the script that runs a command, after the command has cleaned up?
 
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 use thrifty_p2p::client::StoreClient;
 
-use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, eventually, program, run};
 
 /// A Bash script in a process group of its own, as a terminal would run it.
@@ -85,11 +87,22 @@ impl Drop for Script {
 
 #[test]
 fn an_interrupted_dump_leaves_no_file_and_stops_its_script() {
-    // The dump waits for the frozen member. The other node has no majority, so it cannot remove that member.
-    let stores = Stores::start(2, &["--on-split", "stop"]);
-    stores.nodes[1].signal("STOP");
-    let mut dump = Script::start(&stores.nodes[0], "storedump backup.tsv");
-    eventually("the dump has begun", SOON, || dump.has_file(".partial"));
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let store = StoreClient::new(node.location.clone());
+    store.put(b"large", &vec![0; 300_000]).unwrap();
+    // The temporary file is a named pipe that is too small for the dump, so the dump cannot finish.
+    let line =
+        "(name=backup.tsv.$BASHPID.partial; mkfifo $name; echo $name; exec storedump backup.tsv)";
+    let mut dump = Script::start(&node, line);
+    dump.wait_for(".partial\n");
+    let mut partial = OpenOptions::new()
+        .read(true)
+        .custom_flags(OFlag::O_NONBLOCK.bits())
+        .open(dump.directory.path().join(dump.output().trim_end()))
+        .unwrap();
+    eventually("the dump has begun", SOON, || {
+        matches!(partial.read(&mut [0]), Ok(1))
+    });
     dump.stops_at_ctrl_c();
     assert!(!dump.has_file(".partial") && !dump.has_file("backup.tsv"));
 }
