@@ -94,7 +94,7 @@ fn any_bytes_survive_a_load_and_a_dump_twice() {
     let stores = Stores::start(3, &["--replicas", "2"]);
     done(run_with_input(
         "storeload",
-        &["-h", stores.nodes[0].at()],
+        &["-h", stores.nodes[0].at(), "--format", "tsv"],
         &lines_of(&pairs),
     ));
     let first = done(run("storedump", &["-h", stores.nodes[1].at()]));
@@ -285,7 +285,7 @@ fn a_dump_into_a_pipe_that_is_closed_early_succeeds() {
     let node = NodeProcess::start_bootstrap("storeserver");
     done(run_with_input(
         "storeload",
-        &["-h", node.at()],
+        &["-h", node.at(), "--format", "tsv"],
         &lines_of(&numbered(20_000)),
     ));
     let mut dump = spawn("storedump", &["-h", node.at()]);
@@ -322,7 +322,10 @@ fn a_file_that_cannot_be_opened_is_wrong_usage_and_a_full_one_a_failure() {
 fn a_load_loses_no_line_while_a_node_is_killed() {
     long_test!();
     let mut stores = Stores::start(4, &["--replicas", "3"]);
-    let mut load = spawn("storeload", &["-h", stores.nodes[0].at()]);
+    let mut load = spawn(
+        "storeload",
+        &["-h", stores.nodes[0].at(), "--format", "tsv"],
+    );
     let mut stdin = load.stdin.take().unwrap();
     let pairs = numbered(60_000);
     let lines = lines_of(&pairs);
