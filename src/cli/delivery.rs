@@ -7,17 +7,21 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, LazyLock, mpsc};
-use std::thread;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use log::error;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag::register_usize;
-use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
+use crate::sys::{Instant, thread};
+
 const HANDLED: [i32; 3] = [SIGINT, SIGTERM, SIGHUP];
+
+/// How long a handler waits for its signal to be recorded. A signal that arrives during the setup never is.
+const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The current signal handler. The lock is held while the handler runs.
 static ON_SIGNAL: Mutex<Option<Box<dyn FnMut() + Send>>> = Mutex::new(None);
@@ -45,29 +49,25 @@ pub(super) fn set_handler(on_signal: impl FnMut() + Send + 'static) {
 }
 
 fn start_delivery() -> io::Result<()> {
-    // Start the thread first. If the signals were already caught when it failed to start, they would be lost.
-    let (sender, receiver) = mpsc::channel();
-    thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || receiver.recv().map(deliver))?;
-    sender
-        .send(Signals::new(HANDLED)?)
-        .map_err(io::Error::other)?;
-    // Record a signal the moment it arrives, because the main thread may finish before the handler has run. In
-    // `sort FILE | storeload`, Ctrl-C also kills `sort`, and `storeload` sees a normal end of its input.
+    ctrlc::set_handler(deliver).map_err(io::Error::other)?;
+    // `ctrlc` does not say which signal has arrived, so a second handler records that. It also records it at
+    // once, because the main thread may finish before `deliver` has run. In `sort FILE | storeload`, Ctrl-C also
+    // kills `sort`, and `storeload` sees a normal end of its input.
     for signal in HANDLED {
         register_usize(signal, LAST_SIGNAL.clone(), signal as usize)?;
     }
     Ok(())
 }
 
-fn deliver(mut signals: Signals) {
-    for signal in signals.forever() {
-        // The signal may have arrived before `start_delivery` began to record signals.
-        LAST_SIGNAL.store(signal as usize, SeqCst);
-        if let Some(on_signal) = ON_SIGNAL.lock().as_mut() {
-            on_signal();
-        }
+/// Runs the current handler on the thread of `ctrlc`.
+fn deliver() {
+    // This thread is woken just before the signal is recorded, and may get to run first.
+    let deadline = Instant::now() + RECORD_TIMEOUT;
+    while LAST_SIGNAL.load(SeqCst) == 0 && Instant::now() < deadline {
+        thread::sleep(Duration::from_millis(1));
+    }
+    if let Some(on_signal) = ON_SIGNAL.lock().as_mut() {
+        on_signal();
     }
 }
 
