@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use std::{io, slice};
 
-use log::info;
+use log::{info, warn};
 
 use super::Node;
 use super::calls::CHECK_TIMEOUT;
@@ -166,7 +166,7 @@ impl Node {
     }
 
     /// Waits until one of the peers replies and has itself joined a cluster, and checks that it has the
-    /// same service type.
+    /// same service type. A peer that is unsuitable, for example because of its certificate, is skipped.
     ///
     /// Returns `None` if this node should start the cluster. That is the case if its only peer is
     /// itself, or if several nodes are waiting for each other and this node has the smallest location
@@ -190,17 +190,30 @@ impl Node {
                 self.announce_wait(peer);
             }
             let (mut failure, mut waits) = (None, None);
+            let mut unsuitable = Vec::new();
             for peer in &others {
                 match self.check_peer(service_type, peer) {
                     Ok(Some(gossip)) if gossip.joins.is_some() => {
                         waits = waits.or(Some((peer, gossip)));
                     }
-                    Ok(_) => return Ok(Some(peer.clone())),
-                    Err(e) if !e.is_unreachable() || matches!(e, Error::Tls(..)) => return Err(e),
+                    Ok(_) => {
+                        unsuitable.iter().for_each(|e| warn!("skipped a peer: {e}"));
+                        return Ok(Some(peer.clone()));
+                    }
+                    Err(e) if !e.is_unreachable() || matches!(e, Error::Tls(..)) => {
+                        unsuitable.push(e);
+                    }
                     Err(e) => failure = failure.or(Some(e)),
                 }
             }
-            if let Some((peer, gossip)) = waits {
+            if unresolved.is_none() && unsuitable.len() == others.len() {
+                return Err(unsuitable.remove(0));
+            }
+            // An unsuitable peer may be a member whose certificate has expired. Its cluster holds the keys,
+            // so the waiting nodes must not start a second cluster next to it.
+            if !unsuitable.is_empty() {
+                failure = Some(unsuitable.remove(0));
+            } else if let Some((peer, gossip)) = waits {
                 self.shared.state.lock().joins = Some(peer.clone());
                 let why = format!(
                     "{peer} has not joined a cluster yet, because it is also waiting for a peer"

@@ -11,10 +11,11 @@ use super::members::Members;
 use super::source::PageSource;
 use super::status_exchange::POLL_INTERVAL;
 use crate::error::Error;
+use crate::membership::Status;
 use crate::plural::counted;
 use crate::store::cluster::view::View;
 use crate::store::legacy::LegacyNodes;
-use crate::store::placement::Placement;
+use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::Phase;
 use crate::store::storage::Storage;
 use crate::sys::Instant;
@@ -41,8 +42,8 @@ struct Handoff<'a> {
     source: &'a PageSource,
     /// The number of keys that this node held when it left.
     keys: usize,
-    /// Whether this node was the only replica of its keys.
-    is_only_replica: bool,
+    /// The placement that held the keys when this node left.
+    holders: Arc<Placement>,
     /// The members that remained when this node left, and that are expected to take over its keys.
     successors: Arc<Placement>,
     /// The time since which there has been no other member. None while there is another member.
@@ -65,7 +66,6 @@ pub(crate) fn wait_for_handoff(
     }
     source.sent.store(0, Relaxed);
     let routing = view.routing().clone();
-    let was_alone = routing.placements()[0].members().eq([routing.me()]);
     members.update_rebalance();
     let handoff = Handoff {
         view,
@@ -74,7 +74,7 @@ pub(crate) fn wait_for_handoff(
         source,
         keys: storage.table.keys(),
         successors: view.rebalance().current().clone(),
-        is_only_replica: was_alone || routing.replicas() == Some(1),
+        holders: routing.placements()[0].clone(),
         alone_since: None,
     };
     handoff.wait();
@@ -133,16 +133,31 @@ impl Handoff<'_> {
         }
     }
 
-    /// Abandons an incomplete handoff. The store fails with an error if this node was the only replica of
-    /// its keys. Otherwise it only logs a warning.
+    /// Abandons an incomplete handoff. The store fails with an error if this node may have the only copy of a
+    /// key. Otherwise it only logs a warning.
     fn give_up(&self, why: &str) {
         let keys = counted(self.keys, "key");
         let text = format!("the handoff of {keys} is not complete: {why}");
-        if self.keys > 0 && self.is_only_replica {
+        if self.keys > 0 && self.may_have_only_copy() {
             self.view.fail(Error::Data(text));
         } else {
             warn!("{text}");
         }
+    }
+
+    /// Returns true if some key may have no other replica, or only replicas that are down. Such replicas may
+    /// still be running, but this node cannot tell. If each of them assumed that the others keep the keys, a
+    /// cluster whose nodes cannot reach each other would lose all keys without reporting a failure.
+    fn may_have_only_copy(&self) -> bool {
+        let routing = self.view.routing().clone();
+        let replicas = routing.replicas().unwrap_or(1);
+        let is_other = |node: &&NodeId| node.location != routing.me().location;
+        let others: Vec<&NodeId> = self.holders.members().filter(is_other).collect();
+        // A node can lose its quorum before gossip has declared the unreachable members down.
+        let awaited = self.view.agreement.awaited();
+        let is_down = |at| self.view.node.is_down(at) || awaited.contains(at);
+        let down = others.iter().filter(|node| is_down(&node.location));
+        down.count() >= others.len().min(replicas - 1)
     }
 
     /// Returns true if the cluster does not need this node any more. Normally that is the case once the
@@ -183,15 +198,35 @@ impl Handoff<'_> {
                 Err(e) => self.view.fail(e),
             }
         } else if self.keys > 0 {
-            let keys = counted(self.keys, "key");
-            if self.storage.disk().is_durable() {
-                warn!("this was the last node of its cluster; its data directory keeps {keys}");
+            self.report_remaining_keys();
+        }
+    }
+
+    /// Reports the keys that nobody has taken over. If all other members have left, the operator is stopping
+    /// the cluster on purpose. If some are down, the operator expects the cluster to go on, so the store fails.
+    fn report_remaining_keys(&self) {
+        let keys = counted(self.keys, "key");
+        let is_durable = self.storage.disk().is_durable();
+        let mut down = self.view.node.members();
+        down.retain(|member| member.status == Status::Down && !member.is_legacy());
+        if let Some(first) = down.first() {
+            let outcome = if is_durable {
+                "its data directory keeps the keys"
             } else {
-                warn!(
-                    "this was the last node of its cluster and it has no data directory, so the cluster \
-                     has lost {keys}"
-                );
-            }
+                "it has no data directory, so the keys that no other node holds are lost"
+            };
+            self.view.fail(Error::Data(format!(
+                "the handoff of {keys} is not complete: this node cannot reach any other member, such as \
+                 {}; {outcome}",
+                first.location
+            )));
+        } else if is_durable {
+            warn!("this was the last node of its cluster; its data directory keeps {keys}");
+        } else {
+            warn!(
+                "this was the last node of its cluster and it has no data directory, so the cluster \
+                 has lost {keys}"
+            );
         }
     }
 }

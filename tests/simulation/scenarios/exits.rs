@@ -1,7 +1,7 @@
 //! How a node ends, and what it says: at a first and a second signal, as the last one, or when it cannot join.
 
 use crate::cluster::{Cluster, location};
-use crate::kernel::{Health, Host, ms, sleep};
+use crate::kernel::{Health, Host, Link, any, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::has_logged;
@@ -72,7 +72,74 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
         sleep(ms(1_500));
         scene.start(3);
         assert_ends(&scene, 3, 3, "is leaving its cluster");
-        assert_ends(&scene, leaves, 0, "the cluster has lost 2 keys");
+        assert_ends(
+            &scene,
+            leaves,
+            4,
+            "the keys that no other node holds are lost",
+        );
+    });
+}
+
+/// Expired certificates have this effect: all nodes run, but none can call another.
+#[test]
+fn nodes_that_cannot_reach_each_other_do_not_exit_with_success() {
+    simulate_seeds(8, |seed| {
+        let choice = ["continue", "stop"][seed as usize % 2];
+        let data = ["", "--data"][seed as usize / 2 % 2];
+        let (scene, hosts) = Scene::of::<3>(&format!("--on-split {choice} {data}"));
+        scene.spoil(&hosts, &hosts, Link::Drops);
+        // The first signal comes either before or after the nodes have declared each other down.
+        sleep(ms([0, 20_000][seed as usize / 4 % 2]));
+        for host in hosts {
+            scene.interrupt(host);
+            assert_ends(&scene, host, 4, "the handoff of 2 keys is not complete");
+        }
+    });
+}
+
+#[test]
+fn nodes_that_are_all_stopped_together_exit_with_success() {
+    simulate_seeds(4, |seed| {
+        let choice = ["continue", "stop"][seed as usize % 2];
+        let (scene, hosts) = Scene::of::<3>(&format!("--on-split {choice}"));
+        for host in hosts {
+            scene.interrupt(host);
+            sleep(up_to(any(&[1, 50, 1_000])));
+        }
+        assert_eq!(hosts.map(|host| scene.wait_for_end(host)), [0; 3]);
+    });
+}
+
+#[test]
+fn a_peer_of_another_cluster_is_skipped_if_another_peer_is_suitable() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("");
+        cluster.start_with(1, "--bootstrap --network other");
+        let options = format!("--network ours -h {},{}", location(1), location(2));
+        cluster.start_with(3, &options);
+        sleep(ms(1_000));
+        cluster.start_with(2, "--bootstrap --network ours");
+        sleep(ms(3_000));
+        assert!(has_logged(3, "skipped a peer") && has_logged(3, "Starting the server"));
+        cluster.start_with(4, &format!("--network ours -h {}", location(1)));
+        sleep(ms(500));
+        assert_eq!(cluster.end(4), Some(3));
+    });
+}
+
+#[test]
+fn waiting_nodes_start_no_cluster_next_to_a_peer_that_they_cannot_use() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("");
+        cluster.start_with(1, "--bootstrap --network other");
+        let peers = [1, 2, 3].map(|host| location(host).to_string()).join(",");
+        for host in [2, 3] {
+            cluster.start_with(host, &format!("--network ours -h {peers}"));
+        }
+        for host in [2, 3] {
+            assert_ends(&cluster, host, 3, "belongs to the cluster");
+        }
     });
 }
 
