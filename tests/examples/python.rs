@@ -233,6 +233,11 @@ fn the_package_does_what_the_guide_says() {
 }
 
 #[test]
+fn the_package_reloads_its_certificate_and_accepts_an_intermediate_ca() {
+    package_passes("test_tls");
+}
+
+#[test]
 fn the_package_goes_on_or_tells_why_when_nodes_fail() {
     package_passes("test_failures");
 }

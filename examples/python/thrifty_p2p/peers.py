@@ -20,7 +20,7 @@ from .connection import FAILURES, CallFailed, Connection, ShouldLeave, now
 from .errors import Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
 from .liveness import Liveness
-from .tls import Tls
+from .tls import Renewing, Tls
 
 QUESTION_TIMEOUT = 2.0  # seconds, for calls that a node answers without calling other nodes
 PROBE_TIMEOUT = 0.5
@@ -68,7 +68,7 @@ class Peers:
 
     def __init__(self, seeds: list[str], service: str, tls: Tls | ssl.SSLContext | None) -> None:
         self._service, self._tls = service, tls
-        self._context = tls.context() if isinstance(tls, Tls) else tls
+        self._contexts = Renewing(tls) if isinstance(tls, Tls) else tls
         self.seeds = seeds or [find_peer(self._context, lambda types: service in types)]
         self._names = self.seeds  # once known: the node that answered last, then all members
         self._network = ""  # the cluster's id, once a node has reported it
@@ -80,6 +80,11 @@ class Peers:
     def __reduce__(self) -> tuple[object, ...]:
         known = {"_names": self._names, "_network": self._network}
         return Peers, (self.seeds, self._service, self._tls), known
+
+    @property
+    def _context(self) -> ssl.SSLContext | None:
+        """The SSL context for a new connection."""
+        return self._contexts.context() if isinstance(self._contexts, Renewing) else self._contexts
 
     def close(self) -> None:
         self._idle = {}

@@ -39,6 +39,7 @@ from .peers import PROBED, pause
 from .ring import Ring
 from .server import Server, log
 from .share import Share, follow
+from .tls import VARIABLES
 
 PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # the ports to try if no port is given
 TIMEOUT = 1.0  # the timeout for a call to another node, in seconds
@@ -98,6 +99,8 @@ class Node:
         """
         named = [] if bootstrap else given_peers(peers)
         server = Server(advertise or own_address(named), PORTS if port is None else [port])
+        if any(map(os.environ.get, VARIABLES)):
+            log.warning("a Python node ignores THRIFTY_TLS_*: anyone can call %s without TLS", server.name)
         node = cls(server.name)
         served = processor(node)
         served._processMap = {name: call for name, call in served._processMap.items() if hasattr(node, name)}
