@@ -201,3 +201,46 @@ fn nodes_of_the_entry_point_that_start_at_once_form_one_store() {
         assert!(node.wait().success());
     }
 }
+
+#[test]
+fn the_entry_point_listens_for_ipv6_if_it_advertises_an_ipv6_address() {
+    let namespace = Namespace::new("ipv6").and_then(|namespace| {
+        namespace.ip(&["address", "add", "fd00::1/128", "dev", "lo", "nodad"])?;
+        Ok(namespace)
+    });
+    let namespace = match namespace {
+        Ok(namespace) => namespace,
+        Err(e) => return eprintln!("skipped: no network namespace with IPv6 can be created: {e}"),
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = namespace.tool(STORE_NODE);
+    command
+        .env("ADVERTISE", "fd00::1")
+        .env("THRIFTY_PEER", "fd00::1");
+    command
+        .env("DATA", directory.path().join("data"))
+        .env("PATH", path());
+    let mut node = NodeProcess::spawn_command(command, "store-node at fd00::1".into());
+    node.wait_until_it_serves();
+    for address in ["fd00::1", "127.0.0.1"] {
+        let put = namespace
+            .command("storeput")
+            .args(["-h", address, "a", "apple"])
+            .output();
+        assert_eq!(ended(&put.unwrap()), (Some(0), String::new()));
+    }
+}
+
+/// A rate needs two samples, and Prometheus takes one a minute by default.
+#[test]
+fn the_dashboard_lets_grafana_choose_the_range_of_each_rate() {
+    let dashboard = include_str!("../../examples/grafana.json");
+    let rates: Vec<&str> = dashboard
+        .lines()
+        .filter(|line| line.contains("rate("))
+        .collect();
+    assert!(!rates.is_empty());
+    for rate in rates {
+        assert!(rate.contains("[$__rate_interval]"), "{rate}");
+    }
+}

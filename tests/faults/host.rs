@@ -332,7 +332,13 @@ fn the_systemd_unit_uses_options_that_exist() {
     // It fails if the program is not where the unit says.
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("storeserver.service");
-    let here = unit.replace(words[0], program("storeserver"));
+    let mut here = unit.replace(words[0], program("storeserver"));
+    // The settings that the comments recommend are checked too.
+    let recommended = unit.lines().filter_map(|line| line.strip_prefix("#   "));
+    for line in recommended.filter(|line| !line.starts_with("OPTIONS=")) {
+        assert!(!line.contains("%d"), "systemd before 251 ignores {line}");
+        here += &format!("{line}\n");
+    }
     fs::write(&path, here).unwrap();
     let errors = File::create(folder.path().join("errors")).unwrap();
     let verify = Command::new("systemd-analyze")
