@@ -105,7 +105,7 @@ impl Endpoint {
         let identity = &options.identity;
         identity
             .as_ref()
-            .map_or(Ok(()), Identity::check_usable_by_node)?;
+            .map_or(Ok(()), Identity::require_usable_by_node)?;
         let address = match (options.advertise, options.bind) {
             (Some(address), _) => check_advertised(address)?,
             (None, Some(bind)) if !bind.is_unspecified() => bind,

@@ -298,6 +298,10 @@ struct NodeStats {
     32: optional string fault,
     /** The members that are currently holding up this node's writes. */
     33: optional list<locator.Location> stalled_by,
+    /** When the node's TLS certificate expires, in milliseconds since 1970. It is absent without TLS. */
+    34: optional i64 certificate_expires_at,
+    /** A sentence for each problem with the node's TLS files, such as a certificate that expires soon. */
+    35: optional list<string> tls_warnings,
 }
 
 /** What one node holds for a key. */

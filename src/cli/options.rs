@@ -1,5 +1,6 @@
 //! The command-line options that several commands share.
 
+use std::env;
 use std::mem::replace;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -39,6 +40,9 @@ const CLIENT_NAME_TIMEOUT: Duration = Duration::from_secs(3);
 /// The environment variable that names the peers.
 const PEERS: &str = "THRIFTY_PEER";
 
+/// The names under which the systemd unit passes the TLS files with `LoadCredential=`.
+const TLS_CREDENTIALS: [&str; 3] = ["node.pem", "node.key", "ca.pem"];
+
 /// The TLS options. Either all three are given or none.
 #[derive(Debug, Args)]
 pub struct TlsOptions {
@@ -46,6 +50,8 @@ pub struct TlsOptions {
     ///
     /// Requires --tls-key and --tls-ca. Every peer must present a certificate signed by the same CA.
     /// Without TLS, traffic is not encrypted and anyone who can connect to a node can call it.
+    ///
+    /// To renew a certificate, replace the files. They are read again without a restart or a signal.
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_CERT")]
     tls_cert: Option<PathBuf>,
 
@@ -176,6 +182,28 @@ impl TlsOptions {
             )),
         }
     }
+
+    /// Like [`identity`](TlsOptions::identity), but also fails if systemd has passed TLS files to the node and
+    /// no option names them. Before version 251, systemd ignores a setting that names them with `%d`, and the
+    /// node would be open to everybody although its unit asks for TLS.
+    fn node_identity(&self) -> Result<Option<Identity>, Error> {
+        let identity = self.identity()?;
+        if identity.is_none()
+            && let Some(directory) = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from)
+            && directory.is_absolute()
+            && TLS_CREDENTIALS
+                .iter()
+                .all(|name| directory.join(name).exists())
+        {
+            return Err(Error::Usage(format!(
+                "systemd has passed TLS files in {}, but TLS is not enabled: set THRIFTY_TLS_CERT, \
+                 THRIFTY_TLS_KEY and THRIFTY_TLS_CA to their full paths (before version 251, systemd \
+                 ignores a setting that contains %d)",
+                directory.display()
+            )));
+        }
+        Ok(identity)
+    }
 }
 
 impl NodeOptions {
@@ -205,7 +233,7 @@ impl NodeOptions {
             http: self.http,
             tags: Tags::parse(&self.tags).map_err(|e| Error::Usage(e.to_string()))?,
             limits: self.limits.server_limits(),
-            identity: self.tls.identity()?,
+            identity: self.tls.node_identity()?,
             ..options
         })
     }

@@ -1827,6 +1827,10 @@ pub struct NodeStats {
   pub fault: Option<String>,
   /// The members that are currently holding up this node's writes.
   pub stalled_by: Option<Vec<locator::Location>>,
+  /// When the node's TLS certificate expires, in milliseconds since 1970. It is absent without TLS.
+  pub certificate_expires_at: Option<i64>,
+  /// A sentence for each problem with the node's TLS files, such as a certificate that expires soon.
+  pub tls_warnings: Option<Vec<String>>,
 }
 
 impl NodeStats {
@@ -1853,6 +1857,8 @@ impl NodeStats {
       out_of_service: None,
       fault: None,
       stalled_by: None,
+      certificate_expires_at: None,
+      tls_warnings: None,
     }
   }
 }
@@ -1881,6 +1887,8 @@ impl TSerializable for NodeStats {
     let mut f_31: Option<BTreeMap<String, String>> = None;
     let mut f_32: Option<String> = None;
     let mut f_33: Option<Vec<locator::Location>> = None;
+    let mut f_34: Option<i64> = None;
+    let mut f_35: Option<Vec<String>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2003,6 +2011,20 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_33 = Some(val);
         },
+        34 => {
+          let val = i_prot.read_i64()?;
+          f_34 = Some(val);
+        },
+        35 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_11 = i_prot.read_string()?;
+            val.push(list_elem_11);
+          }
+          i_prot.read_list_end()?;
+          f_35 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2032,6 +2054,8 @@ impl TSerializable for NodeStats {
       out_of_service: f_31,
       fault: f_32,
       stalled_by: f_33,
+      certificate_expires_at: f_34,
+      tls_warnings: f_35,
     };
     Ok(ret)
   }
@@ -2164,6 +2188,20 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.certificate_expires_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 34))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.tls_warnings {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 35))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2193,6 +2231,8 @@ impl Default for NodeStats {
       out_of_service: Some(BTreeMap::new()),
       fault: Some("".to_owned()),
       stalled_by: Some(Vec::new()),
+      certificate_expires_at: Some(0),
+      tls_warnings: Some(Vec::new()),
     }
   }
 }
@@ -2699,8 +2739,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_11 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_11);
+            let list_elem_12 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -2802,8 +2842,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_12 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_12);
+            let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_13);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -2812,8 +2852,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
+            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_14);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -2985,8 +3025,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = i_prot.read_i64()?;
-            val.push(list_elem_14);
+            let list_elem_15 = i_prot.read_i64()?;
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3221,13 +3261,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_15: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_16: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_16 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_15.push(list_elem_16);
+              let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_16.push(list_elem_17);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_15);
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3252,8 +3292,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3592,9 +3632,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_18 = i_prot.read_i32()?;
-            let map_val_19 = i_prot.read_i64()?;
-            val.insert(map_key_18, map_val_19);
+            let map_key_19 = i_prot.read_i32()?;
+            let map_val_20 = i_prot.read_i64()?;
+            val.insert(map_key_19, map_val_20);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -3712,8 +3752,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3726,8 +3766,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = i_prot.read_i64()?;
-            val.push(list_elem_21);
+            let list_elem_22 = i_prot.read_i64()?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3868,8 +3908,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3886,8 +3926,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = i_prot.read_i32()?;
-            val.push(list_elem_23);
+            let list_elem_24 = i_prot.read_i32()?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3896,8 +3936,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = i_prot.read_i32()?;
-            val.push(list_elem_24);
+            let list_elem_25 = i_prot.read_i32()?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -4177,8 +4217,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4502,8 +4542,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4512,8 +4552,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4789,8 +4829,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = i_prot.read_i64()?;
-            val.push(list_elem_28);
+            let list_elem_29 = i_prot.read_i64()?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4982,8 +5022,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = i_prot.read_i64()?;
-            val.push(list_elem_29);
+            let list_elem_30 = i_prot.read_i64()?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -4992,8 +5032,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -5002,8 +5042,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -5012,8 +5052,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -5022,8 +5062,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8623,8 +8663,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8699,8 +8739,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8768,8 +8808,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = i_prot.read_bytes()?;
-            val.push(list_elem_36);
+            let list_elem_37 = i_prot.read_bytes()?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8844,8 +8884,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9333,8 +9373,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9709,8 +9749,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -9989,8 +10029,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10065,8 +10105,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10136,8 +10176,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = i_prot.read_bytes()?;
-            val.push(list_elem_42);
+            let list_elem_43 = i_prot.read_bytes()?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10221,8 +10261,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -4,6 +4,7 @@ use log::{info, warn};
 use thrift::server::TProcessor;
 
 use super::{BaseHandler, LocatorHandler, service_chain};
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::http::HttpService;
 use crate::location::Location;
@@ -125,12 +126,27 @@ where
     };
     let thread = thread::Builder::new().name("server".into()).spawn(run);
     let thread = thread.map_err(Error::Io)?;
+    follow_tls_files(handler.endpoint());
     let result = body();
     handle.stop();
     if thread.join().is_err() {
         warn!("the server has panicked");
     }
     Ok(result)
+}
+
+/// Starts the thread that picks up renewed TLS files until the shutdown, if the endpoint uses TLS.
+fn follow_tls_files(endpoint: &Endpoint) {
+    let Some(identity) = endpoint.dialer().identity().cloned() else {
+        return;
+    };
+    let shutdown = endpoint.shutdown().clone();
+    let thread = thread::Builder::new().name("certificates".into());
+    if let Err(e) = thread.spawn(move || identity.follow_files(&shutdown)) {
+        warn!(
+            "cannot start a thread, so the TLS files are only checked when a connection opens: {e}"
+        );
+    }
 }
 
 /// Collects the oneway and local methods of the library's interfaces and of the handler's interface.

@@ -11,6 +11,7 @@ use crate::membership::Status;
 use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::rpc::stats::close_counts;
+use crate::rpc::tls::identity::TlsStatus;
 
 /// The output format for metrics. The formats differ only in their comment lines.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +72,9 @@ gossip_messages counter Number of gossip messages that this node has sent or rec
 gossip_bytes counter Total size of the gossip messages that this node has sent or received
 suspicions counter Number of times that this node has suspected another member of being down
 refutations counter Number of times that this node has refuted a suspicion that it is down
+tls_certificate_expiry_timestamp_seconds gauge When the TLS certificate that this node uses expires, in Unix time
+tls_ca_expiry_timestamp_seconds gauge When the certificate of the CA that issued this node's certificate expires, in Unix time
+tls_reload_failing gauge 1 if the TLS files on disk cannot be used, so that this node keeps their previous contents
 store_keys gauge Number of keys stored on this node, not counting deleted keys
 store_primary_keys gauge Number of keys for which this node is the primary
 store_size_bytes gauge Estimated memory used by the keys and values on this node
@@ -208,6 +212,16 @@ impl Metrics {
         }
     }
 
+    fn add_tls(&mut self, tls: &TlsStatus) {
+        if let Some(time) = tls.expires {
+            self.add("tls_certificate_expiry_timestamp_seconds", time);
+        }
+        if let Some(time) = tls.authority_expires {
+            self.add("tls_ca_expiry_timestamp_seconds", time);
+        }
+        self.add("tls_reload_failing", u8::from(tls.is_reload_failing));
+    }
+
     fn add_membership(&mut self, node: &Node) {
         let members = node.members();
         let states = [Status::Alive, Status::Suspect, Status::Down, Status::Left];
@@ -241,6 +255,9 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     metrics.add_methods(node);
     metrics.add_membership(node);
     metrics.add_health(node);
+    if let Some(tls) = node.tls_status() {
+        metrics.add_tls(&tls);
+    }
     source.add_metrics(&mut metrics);
     match format {
         Format::Text => metrics.text,

@@ -183,6 +183,7 @@ fn here(source: &dyn Source) -> Value {
         "location": node.location().name(),
         "version": env!("CARGO_PKG_VERSION"),
         "ready": is_ready(source),
+        "tls_warnings": node.tls_status().map(|tls| tls.warnings).unwrap_or_default(),
         "members": members.collect::<Vec<_>>(),
         "events": events.collect::<Vec<_>>(),
     })

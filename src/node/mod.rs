@@ -45,6 +45,7 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::membership::{Member, Membership, Now, Status};
 use crate::rpc::dialer::Dialer;
+use crate::rpc::tls::identity::{Identity, TlsStatus};
 
 pub use self::activity::Count;
 pub use self::health::Vitals;
@@ -91,6 +92,11 @@ impl Node {
     /// Returns a dialer that connects to other nodes with this node's TLS identity.
     pub fn dialer(&self) -> &Dialer {
         self.shared.endpoint.dialer()
+    }
+
+    /// Returns the state of the node's certificate, or `None` if the node does not use TLS.
+    pub(crate) fn tls_status(&self) -> Option<TlsStatus> {
+        self.dialer().identity().map(Identity::status)
     }
 
     /// Returns the location at which other nodes reach this node.

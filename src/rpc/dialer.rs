@@ -118,6 +118,11 @@ impl Dialer {
         self.identity.is_some()
     }
 
+    /// Returns the identity, if the dialer uses TLS.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
     /// Connects to `location`, makes the calls in `body`, and closes the connection.
     ///
     /// # Errors

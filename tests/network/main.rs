@@ -13,6 +13,7 @@ mod joining;
 mod local_methods;
 mod locatekeys;
 mod locationstatus;
+mod renewal;
 mod ten_nodes;
 mod tls;
 mod zones;

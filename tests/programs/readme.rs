@@ -85,7 +85,7 @@ fn the_commands_that_spread_work_print_what_the_guide_shows() {
 #[test]
 fn the_commands_of_the_tls_page_print_what_it_shows() {
     example("certificates");
-    run_page("src/guide/tls.md", 8, typed_slowly);
+    run_page("src/guide/tls.md", 25, typed_slowly);
 }
 
 /// Cargo compiles both.

@@ -15,126 +15,199 @@
 //!
 //! TLS sessions are not resumed, so the certificate is verified for every connection. Revocation lists
 //! are not supported. Use short-lived certificates, and switch to a new CA if a private key is
-//! compromised. The files are read once, at startup.
+//! compromised.
+//!
+//! **Renewed files are picked up without a restart.** A node reads its files every second, and a client reads
+//! them before it opens a connection. New contents take effect only when the three files work together, so they
+//! can be replaced in any order, and a half-written file does no harm. Open connections are not affected.
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use log::warn;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::version::TLS13;
-use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore,
-    ServerConfig, ServerConnection, SignatureScheme,
-};
+use log::{info, warn};
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::{ClientConnection, ServerConnection};
 
 use crate::error::Error;
-use crate::plural::counted;
 use crate::rpc::timed::Timed;
-use crate::rpc::tls::errors::certificate_problem;
+use crate::rpc::tls::credentials::Credentials;
+use crate::rpc::tls::expiry::date;
+use crate::rpc::tls::files::{Files, unusable};
 use crate::rpc::tls::stream::TlsStream;
 use crate::rpc::watch::Watch;
-use crate::sys::{Instant, Mutex, TcpStream};
+use crate::shutdown::Shutdown;
+use crate::sys::{ArcSwap, Instant, Mutex, TcpStream};
 
-/// One day.
-const DAY: Duration = Duration::from_secs(24 * 3600);
+/// How often a node reads its files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many days before a certificate expires warnings start.
-const EXPIRY_DAYS: u32 = 14;
+/// A handshake reads the files first if nobody has read them for this long. It is above `CHECK_INTERVAL`, so
+/// the handshakes of a node do not wait for a disk.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+
+/// How long the files may be unusable before that is reported. They often are for a moment during a renewal.
+const RENEWAL_TIME: Duration = Duration::from_secs(3);
+
+/// How often a warning that has not changed is logged again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// Why a node cannot use a certificate, as a phrase that can follow "the certificate".
+const CLIENT_ONLY: &str =
+    "is a client certificate: a node needs a certificate that also allows server authentication";
 
 /// A certificate with its private key, and the trusted CA.
 ///
 /// Cloning is cheap, and clones refer to the same identity.
 #[derive(Clone)]
 pub struct Identity {
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
-    own: Arc<OwnCertificate>,
-    /// The certificate is not usable by a node.
-    is_client_only: bool,
+    shared: Arc<Shared>,
 }
 
-/// The certificate that this side presents, and a verifier that checks it in the same way as peers do.
-struct OwnCertificate {
-    file: PathBuf,
-    chain: Vec<CertificateDer<'static>>,
-    peers: Arc<dyn ClientCertVerifier>,
-    checked_at: Mutex<Instant>,
+struct Shared {
+    /// The credentials for new connections.
+    current: ArcSwap<Credentials>,
+    /// A node uses this identity, so a renewed certificate must be usable by a node too.
+    is_for_node: AtomicBool,
+    /// Held while the files are read. Nobody waits for it, so a disk that hangs stops only one thread.
+    checks: Mutex<Checks>,
+    /// Since when the files have been unusable, and the latest reason. The lock is held only briefly.
+    failure: Mutex<Option<(Instant, String)>>,
+}
+
+/// What earlier checks of the files have done.
+struct Checks {
+    checked_at: Instant,
+    /// The warnings that still apply, each with the time at which it was last logged.
+    logged: Vec<(String, Instant)>,
+}
+
+/// The state of an identity, for status reports and metrics.
+pub(crate) struct TlsStatus {
+    /// When the certificate in use expires, in seconds since 1970.
+    pub expires: Option<u64>,
+    /// When the certificate of its CA expires, in seconds since 1970.
+    pub authority_expires: Option<u64>,
+    /// The files have changed, but cannot be used.
+    pub is_reload_failing: bool,
+    /// A sentence for each problem that an operator has to fix.
+    pub warnings: Vec<String>,
 }
 
 impl Identity {
     /// Loads an identity from three PEM files: the certificate (followed by any intermediate
-    /// certificates), its private key, and the certificate of the CA.
+    /// certificates), its private key, and the certificate of the CA. When the files are replaced, new
+    /// connections use the new contents within two seconds.
     ///
     /// Logs a warning if peers will reject the certificate, or if it expires within two weeks. A node
-    /// repeats the warning once a day.
+    /// repeats the warning at least once a day.
     ///
     /// # Errors
     /// [`Error::Usage`] if a file cannot be read or has the wrong content.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Identity, Error> {
-        let chain = certificates(certificate)?;
-        let private = private_key(key)?;
-        let roots = Arc::new(roots(authority)?);
-        let provider = Arc::new(ring::default_provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .build()
-            .map_err(|e| unusable(authority, e))?;
-        let own = OwnCertificate {
-            file: certificate.to_owned(),
-            chain: chain.clone(),
-            peers: clients.clone(),
-            checked_at: Mutex::new(Instant::now()),
+        let credentials = Credentials::new(Files::read(certificate, key, authority)?)?;
+        let mut checks = Checks {
+            checked_at: Instant::now(),
+            logged: Vec::new(),
         };
-        let nodes = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build();
-        let nodes = AnyNodeOfCa(nodes.map_err(|e| unusable(authority, e))?);
-        let is_client_only = nodes.is_client_certificate(&chain);
-        let mismatch = |e| match e {
-            rustls::Error::InvalidCertificate(e) => {
-                unusable(certificate, format!("it {}", certificate_problem(&e)))
-            }
-            e => unusable(
-                key,
-                format!(
-                    "it does not work with the certificate in {}: {e}",
-                    certificate.display()
-                ),
-            ),
-        };
-        let server = server_config(&provider, clients, chain.clone(), private.clone_key());
-        let client = client_config(&provider, nodes, chain, private);
-        let (client, server) = (client.map_err(mismatch)?, server.map_err(mismatch)?);
-        own.warn_of_problems();
-        Ok(Identity {
-            client: Arc::new(client),
-            server: Arc::new(server),
-            own: Arc::new(own),
-            is_client_only,
-        })
+        checks.log(credentials.warnings());
+        let shared = Arc::new(Shared {
+            current: ArcSwap::from_pointee(credentials),
+            is_for_node: AtomicBool::new(false),
+            checks: Mutex::new(checks),
+            failure: Mutex::new(None),
+        });
+        Ok(Identity { shared })
     }
 
-    /// Checks that a node can use this identity.
+    /// Checks that a node can use this identity, and requires the same of every renewed certificate.
     ///
     /// # Errors
     /// [`Error::Usage`]: the certificate allows client authentication only.
-    pub(crate) fn check_usable_by_node(&self) -> Result<(), Error> {
-        if self.is_client_only {
-            return Err(Error::Usage(
-                "the certificate given with --tls-cert is a client certificate: a node \
-                 needs a certificate that also allows server authentication"
-                    .into(),
-            ));
+    pub(crate) fn require_usable_by_node(&self) -> Result<(), Error> {
+        if self.shared.current.load().is_client_only {
+            let message = format!("the certificate given with --tls-cert {CLIENT_ONLY}");
+            return Err(Error::Usage(message));
         }
+        self.shared.is_for_node.store(true, Relaxed);
         Ok(())
+    }
+
+    /// Returns the expiry dates and the problems of the credentials in use. Reads no file.
+    pub(crate) fn status(&self) -> TlsStatus {
+        let current = self.shared.current.load();
+        let mut warnings = current.warnings();
+        let failure = self.shared.failure.lock().clone();
+        let failure = failure.filter(|(since, _)| since.elapsed() >= RENEWAL_TIME);
+        if let Some((_, why)) = &failure {
+            warnings.push(format!("the previous TLS files stay in use, because {why}"));
+        }
+        TlsStatus {
+            expires: current.expires.as_ref().map(UnixTime::as_secs),
+            authority_expires: current.authority_expires.as_ref().map(UnixTime::as_secs),
+            is_reload_failing: failure.is_some(),
+            warnings,
+        }
+    }
+
+    /// Keeps checking the files until `shutdown` is requested, so that even a node without connections logs
+    /// renewals and warnings on time.
+    pub(crate) fn follow_files(&self, shutdown: &Shutdown) {
+        while !shutdown.wait_for(CHECK_INTERVAL) {
+            self.check_files(Duration::ZERO);
+        }
+    }
+
+    /// Switches to renewed files and logs new warnings, unless the last check is less than `max_age` ago.
+    fn check_files(&self, max_age: Duration) {
+        let Some(mut checks) = self.shared.checks.try_lock() else {
+            return;
+        };
+        if checks.checked_at.elapsed() < max_age {
+            return;
+        }
+        checks.checked_at = Instant::now();
+        let reloaded = self.reload();
+        let mut failure = self.shared.failure.lock();
+        let since = failure.take().map_or(checks.checked_at, |(since, _)| since);
+        *failure = reloaded.err().map(|e| (since, e.to_string()));
+        drop(failure);
+        checks.log(self.status().warnings);
+    }
+
+    /// Replaces the credentials if the files have changed. Files that were refused are examined again by every
+    /// call, because a certificate that is not valid yet becomes usable without any change.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if the files cannot be used. The credentials then stay as they are.
+    fn reload(&self) -> Result<(), Error> {
+        let current = self.shared.current.load_full();
+        let files = current.files.read_again()?;
+        if files == current.files {
+            return Ok(());
+        }
+        let renewed = Credentials::new(files)?;
+        renewed.check_can_replace(&current)?;
+        let file = &renewed.files.certificate;
+        if renewed.is_client_only && self.shared.is_for_node.load(Relaxed) {
+            return Err(unusable(file, format!("it {CLIENT_ONLY}")));
+        }
+        let mut line = "reloaded the TLS files".to_owned();
+        if let Some(end) = renewed.expires {
+            line += &format!("; the certificate in {file} is valid until {}", date(end));
+        }
+        self.shared.current.store(Arc::new(renewed));
+        info!("{line}");
+        Ok(())
+    }
+
+    /// Returns the credentials for a new connection.
+    fn credentials(&self) -> Arc<Credentials> {
+        self.check_files(STALE_AFTER);
+        self.shared.current.load_full()
     }
 
     /// Performs the client side of the handshake on a new connection. Blocks for at most twice
@@ -145,8 +218,9 @@ impl Identity {
         timeout: Duration,
         watch: Option<Arc<Watch>>,
     ) -> io::Result<Arc<TlsStream>> {
+        let config = self.credentials().client.clone();
         let name = ServerName::from(tcp.peer_addr()?.ip());
-        let tls = ClientConnection::new(self.client.clone(), name).map_err(io::Error::other)?;
+        let tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
         TlsStream::handshake(tcp, tls.into(), timeout, timeout, watch)
     }
 
@@ -158,11 +232,11 @@ impl Identity {
         timeout: Duration,
         record_timeout: Duration,
     ) -> io::Result<Option<Arc<TlsStream>>> {
-        self.own.warn_daily();
         if Timed::new(&tcp, timeout).is_closed()? {
             return Ok(None);
         }
-        let tls = ServerConnection::new(self.server.clone()).map_err(io::Error::other)?;
+        let config = self.credentials().server.clone();
+        let tls = ServerConnection::new(config).map_err(io::Error::other)?;
         TlsStream::handshake(tcp, tls.into(), timeout, record_timeout, None).map(Some)
     }
 }
@@ -173,165 +247,19 @@ impl fmt::Debug for Identity {
     }
 }
 
-fn client_config(
-    provider: &Arc<CryptoProvider>,
-    nodes: AnyNodeOfCa,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ClientConfig, rustls::Error> {
-    let mut config = ClientConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(nodes))
-        .with_client_auth_cert(chain, key)?;
-    config.resumption = Resumption::disabled();
-    Ok(config)
-}
-
-fn server_config(
-    provider: &Arc<CryptoProvider>,
-    clients: Arc<dyn ClientCertVerifier>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ServerConfig, rustls::Error> {
-    let mut config = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(chain, key)?;
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    // Send no session tickets. A client that makes a oneway call would leave them unread, which resets
-    // the connection when it is closed and could lose the call.
-    config.send_tls13_tickets = 0;
-    Ok(config)
-}
-
-impl OwnCertificate {
-    /// Logs a warning if peers reject this certificate now or will reject it soon.
-    fn warn_of_problems(&self) {
-        let expires = (1..=EXPIRY_DAYS).find(|days| self.problem_in(DAY * *days).is_some());
-        let soon = || {
-            expires.map(|days| format!("expires in less than {}: renew it", counted(days, "day")))
-        };
-        if let Some(problem) = self.problem_in(Duration::ZERO).or_else(soon) {
-            warn!("the certificate in {} {problem}", self.file.display());
-        }
-    }
-
-    fn warn_daily(&self) {
-        let mut checked_at = self.checked_at.lock();
-        if checked_at.elapsed() > DAY {
-            *checked_at = Instant::now();
-            drop(checked_at);
-            self.warn_of_problems();
-        }
-    }
-
-    /// Returns the reason why peers will reject the certificate at `time` from now, or `None` if they
-    /// will accept it.
-    fn problem_in(&self, time: Duration) -> Option<String> {
-        let (own, intermediates) = self.chain.split_first()?;
-        let at = Duration::from_secs(UnixTime::now().as_secs()) + time;
-        let at = UnixTime::since_unix_epoch(at);
-        match self.peers.verify_client_cert(own, intermediates, at) {
-            Err(rustls::Error::InvalidCertificate(e)) => Some(certificate_problem(&e)),
-            _ => None,
+impl Checks {
+    /// Logs the warnings that are new or are due to be repeated, and forgets warnings that no longer apply.
+    fn log(&mut self, warnings: Vec<String>) {
+        self.logged
+            .retain(|(text, at)| warnings.contains(text) && at.elapsed() < REPEAT_INTERVAL);
+        for warning in warnings {
+            if self.logged.iter().all(|(text, _)| *text != warning) {
+                warn!("{warning}");
+                self.logged.push((warning, Instant::now()));
+            }
         }
     }
 }
 
-/// Accepts every node with a certificate of the CA, whatever its name (see above).
-#[derive(Debug)]
-struct AnyNodeOfCa(Arc<WebPkiServerVerifier>);
-
-impl AnyNodeOfCa {
-    /// Returns true if the certificate is valid but does not allow server authentication, which a node
-    /// needs.
-    fn is_client_certificate(&self, chain: &[CertificateDer<'_>]) -> bool {
-        use CertificateError::{InvalidPurpose, InvalidPurposeContext};
-        let Some((own, intermediates)) = chain.split_first() else {
-            return false;
-        };
-        let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-        let verified = self.verify_server_cert(own, intermediates, &name, &[], UnixTime::now());
-        matches!(
-            verified,
-            Err(rustls::Error::InvalidCertificate(
-                InvalidPurpose | InvalidPurposeContext { .. }
-            ))
-        )
-    }
-}
-
-impl ServerCertVerifier for AnyNodeOfCa {
-    fn verify_server_cert(
-        &self,
-        node: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        use CertificateError::{NotValidForName, NotValidForNameContext};
-        match self
-            .0
-            .verify_server_cert(node, intermediates, name, ocsp_response, now)
-        {
-            // The name is checked last, so this error means that all other checks have passed.
-            Err(rustls::Error::InvalidCertificate(
-                NotValidForName | NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            other => other,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        node: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, node, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        node: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, node, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
-}
-
-fn unusable(file: &Path, why: impl fmt::Display) -> Error {
-    Error::Usage(format!("{} cannot be used: {why}", file.display()))
-}
-
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    let chain: Vec<_> = read.map_err(|e| unusable(file, e))?;
-    if chain.is_empty() {
-        return Err(unusable(file, "it contains no certificate in PEM format"));
-    }
-    Ok(chain)
-}
-
-fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    let none = "it contains no private key in PEM format (encrypted keys are not supported)";
-    PrivateKeyDer::from_pem_file(file).map_err(|e| match e {
-        rustls::pki_types::pem::Error::NoItemsFound => unusable(file, none),
-        other => unusable(file, other),
-    })
-}
-
-fn roots(file: &Path) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    for authority in certificates(file)? {
-        roots.add(authority).map_err(|e| unusable(file, e))?;
-    }
-    Ok(roots)
-}
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,9 @@
 //! TLS 1.3 between the nodes and clients of a cluster, with identities, streams and readable error
 //! messages.
 
+mod credentials;
 pub(crate) mod errors;
+mod expiry;
+mod files;
 pub mod identity;
 pub(crate) mod stream;

@@ -111,6 +111,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let mut ages = store.view.node.out_of_reach();
     ages.retain(|(member, _)| !faults.contains_key(member));
     let silent_for = ages.iter().map(|(_, age)| *age).max();
+    let tls = store.view.node.tls_status();
+    let expires = tls.as_ref().and_then(|tls| tls.expires);
     wire::NodeStats {
         keys: Some(table.keys() as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -136,6 +138,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         ),
         fault: store.view.node.fault(),
         stalled_by: Some(store.peers.stalling().iter().map(Into::into).collect()),
+        certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
+        tls_warnings: tls.map(|tls| tls.warnings),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(
             routing

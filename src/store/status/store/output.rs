@@ -213,6 +213,8 @@ impl NodeStatus {
             "full_disk": self.full_disk(),
             "fault": self.fault(),
             "stalled_by": self.names(|stats| &stats.stalled_by),
+            "certificate_expires_at": self.stat(|stats| stats.certificate_expires_at),
+            "tls_warnings": self.tls_warnings(),
             "cut_links": self.names(|stats| &stats.cut_links),
             "superseded": self.stat(|stats| stats.superseded),
             "server": self.server().map(server_json),
@@ -228,12 +230,24 @@ impl NodeStatus {
         self.stats.as_ref()?.program.as_deref()
     }
 
-    /// Returns notes about a full disk, cut links, superseded values and closed connections, one per line.
+    fn tls_warnings(&self) -> &[String] {
+        let warnings = self
+            .stats
+            .as_ref()
+            .and_then(|stats| stats.tls_warnings.as_deref());
+        warnings.unwrap_or_default()
+    }
+
+    /// Returns notes about a full disk, TLS files, cut links, superseded values and closed connections, one per
+    /// line.
     fn special(&self) -> String {
         let here = &self.location;
         let mut lines = String::new();
         if let Some(why) = self.full_disk() {
             lines += &format!("{here}: {why}\n");
+        }
+        for warning in self.tls_warnings() {
+            lines += &format!("{here}: {warning}\n");
         }
         for peer in self.names(|stats| &stats.cut_links) {
             lines +=

@@ -518,6 +518,8 @@ class NodeStats(TBase):
      - out_of_service: The members that are out of service, as ADDRESS:PORT, each with a description of its fault.
      - fault: A fault that its peers have found in this node. The node stays in service if it is needed.
      - stalled_by: The members that are currently holding up this node's writes.
+     - certificate_expires_at: When the node's TLS certificate expires, in milliseconds since 1970. It is absent without TLS.
+     - tls_warnings: A sentence for each problem with the node's TLS files, such as a certificate that expires soon.
 
     """
 
@@ -543,10 +545,12 @@ class NodeStats(TBase):
         'out_of_service',
         'fault',
         'stalled_by',
+        'certificate_expires_at',
+        'tls_warnings',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -568,6 +572,8 @@ class NodeStats(TBase):
         self.out_of_service = out_of_service
         self.fault = fault
         self.stalled_by = stalled_by
+        self.certificate_expires_at = certificate_expires_at
+        self.tls_warnings = tls_warnings
 
 
 class HeldCopy(TBase):
@@ -1415,6 +1421,8 @@ NodeStats.thrift_spec = (
     (31, TType.MAP, 'out_of_service', (TType.STRING, 'UTF8', TType.STRING, 'UTF8', False), None, ),  # 31
     (32, TType.STRING, 'fault', 'UTF8', None, ),  # 32
     (33, TType.LIST, 'stalled_by', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 33
+    (34, TType.I64, 'certificate_expires_at', None, None, ),  # 34
+    (35, TType.LIST, 'tls_warnings', (TType.STRING, 'UTF8', False), None, ),  # 35
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

@@ -1,0 +1,291 @@
+//! `Credentials` holds the TLS configurations that were built from one version of an identity's files.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::slice;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
+    SignatureScheme,
+};
+
+use crate::error::Error;
+use crate::rpc::tls::errors::certificate_problem;
+use crate::rpc::tls::expiry;
+use crate::rpc::tls::files::{Files, unusable};
+
+/// A certificate with its matching key, and the trusted CAs. It never changes; renewal replaces it as a whole.
+pub(super) struct Credentials {
+    pub files: Files,
+    pub client: Arc<ClientConfig>,
+    pub server: Arc<ServerConfig>,
+    /// The certificate is not usable by a node.
+    pub is_client_only: bool,
+    /// When the certificate expires, or an intermediate certificate if that is earlier.
+    pub expires: Option<UnixTime>,
+    /// When the certificate of the CA that issued it expires. `None` if the CA file lacks that CA.
+    pub authority_expires: Option<UnixTime>,
+    chain: Vec<CertificateDer<'static>>,
+    /// Checks the certificate in the same way as peers with the same CA file do.
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+/// Whether peers accept a certificate, from the worst case to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Acceptance {
+    /// Every peer rejects it, for example because it has expired.
+    Rejected,
+    /// It was not issued by a CA in this process's own CA file. Peers with another CA file may accept it.
+    Unknown,
+    Accepted,
+}
+
+impl Credentials {
+    /// Parses the files and checks that the key belongs to the certificate.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if a file has the wrong contents.
+    pub fn new(files: Files) -> Result<Credentials, Error> {
+        let chain = files.certificate.certificates()?;
+        let key = files.key.private_key()?;
+        let authorities = files.authority.certificates()?;
+        let provider = Arc::new(ring::default_provider());
+        let (verifier, nodes) =
+            verifiers(&provider, &authorities).map_err(|e| unusable(&files.authority, e))?;
+        let is_client_only = nodes.is_client_certificate(&chain);
+        let mismatch = |e| match e {
+            rustls::Error::InvalidCertificate(e) => unusable(
+                &files.certificate,
+                format!("it {}", certificate_problem(&e)),
+            ),
+            e => {
+                let certificate = &files.certificate;
+                let why = format!("it does not work with the certificate in {certificate}: {e}");
+                unusable(&files.key, why)
+            }
+        };
+        let server = server_config(&provider, verifier.clone(), chain.clone(), key.clone_key());
+        let client = client_config(&provider, nodes, chain.clone(), key);
+        let (client, server) = (client.map_err(mismatch)?, server.map_err(mismatch)?);
+        let expires = expiry::last_valid(&*verifier, &chain);
+        // While a CA is being replaced, the file lists several. Only the ones that vouch for this certificate
+        // matter, and the certificate is usable for as long as any of them is.
+        let ends = authorities.iter().filter_map(|authority| {
+            let authority = slice::from_ref(authority);
+            let (verifier, _) = verifiers(&provider, authority).ok()?;
+            verify(&*verifier, &chain, expires?).ok()?;
+            expiry::last_valid(&*verifier, authority)
+        });
+        Ok(Credentials {
+            authority_expires: ends.max(),
+            files,
+            client: Arc::new(client),
+            server: Arc::new(server),
+            is_client_only,
+            expires,
+            chain,
+            verifier,
+        })
+    }
+
+    /// Checks that peers are at least as likely to accept these credentials as the `current` ones.
+    ///
+    /// Files that are replaced one after the other pass through combinations that would lock this process out,
+    /// such as a new certificate next to the old CA.
+    ///
+    /// # Errors
+    /// [`Error::Usage`], which says what is wrong with the certificate.
+    pub fn check_can_replace(&self, current: &Credentials) -> Result<(), Error> {
+        let now = UnixTime::now();
+        let problem = self.problem(now);
+        let is_worse = acceptance(problem.as_ref()) < acceptance(current.problem(now).as_ref());
+        match problem {
+            Some(problem) if is_worse => {
+                let why = format!("it {}", certificate_problem(&problem));
+                Err(unusable(&self.files.certificate, why))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a sentence for each reason why peers reject the certificate now or will reject it soon.
+    pub fn warnings(&self) -> Vec<String> {
+        let now = UnixTime::now();
+        let mut warnings = Vec::new();
+        let soon = self.expires.and_then(|end| expiry::warning(end, now));
+        let problem = match self.problem(now) {
+            None | Some(CertificateError::ExpiredContext { .. }) => None,
+            Some(other) => Some(certificate_problem(&other)),
+        };
+        for phrase in [problem, soon].into_iter().flatten() {
+            warnings.push(format!(
+                "the certificate in {} {phrase}",
+                self.files.certificate
+            ));
+        }
+        // `rustls` ignores the dates of a CA, but OpenSSL does not, and so neither do Python and curl.
+        if let Some(phrase) = self
+            .authority_expires
+            .and_then(|end| expiry::warning(end, now))
+        {
+            warnings.push(format!(
+                "the CA certificate in {} {phrase}",
+                self.files.authority
+            ));
+        }
+        warnings
+    }
+
+    /// Returns the reason why peers with the same CA file reject the certificate, if they do.
+    fn problem(&self, now: UnixTime) -> Option<CertificateError> {
+        match verify(&*self.verifier, &self.chain, now) {
+            Err(rustls::Error::InvalidCertificate(problem)) => Some(problem),
+            _ => None,
+        }
+    }
+}
+
+fn acceptance(problem: Option<&CertificateError>) -> Acceptance {
+    match problem {
+        None => Acceptance::Accepted,
+        Some(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            Acceptance::Unknown
+        }
+        Some(_) => Acceptance::Rejected,
+    }
+}
+
+fn verify(
+    verifier: &dyn ClientCertVerifier,
+    chain: &[CertificateDer<'_>],
+    at: UnixTime,
+) -> Result<(), rustls::Error> {
+    let (own, intermediates) = chain
+        .split_first()
+        .ok_or(rustls::Error::NoCertificatesPresented)?;
+    verifier
+        .verify_client_cert(own, intermediates, at)
+        .map(drop)
+}
+
+/// Returns the verifiers for the certificates of callers and of called nodes, which trust these `authorities`.
+fn verifiers(
+    provider: &Arc<CryptoProvider>,
+    authorities: &[CertificateDer<'static>],
+) -> Result<(Arc<dyn ClientCertVerifier>, AnyNodeOfCa), Box<dyn std::error::Error>> {
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        roots.add(authority.clone())?;
+    }
+    let roots = Arc::new(roots);
+    let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let nodes = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
+    Ok((callers.build()?, AnyNodeOfCa(nodes.build()?)))
+}
+
+fn client_config(
+    provider: &Arc<CryptoProvider>,
+    nodes: AnyNodeOfCa,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ClientConfig, rustls::Error> {
+    let mut config = ClientConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(nodes))
+        .with_client_auth_cert(chain, key)?;
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+fn server_config(
+    provider: &Arc<CryptoProvider>,
+    clients: Arc<dyn ClientCertVerifier>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ServerConfig, rustls::Error> {
+    let mut config = ServerConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&[&TLS13])?
+        .with_client_cert_verifier(clients)
+        .with_single_cert(chain, key)?;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    // Send no session tickets. A client that makes a oneway call would leave them unread, which resets
+    // the connection when it is closed and could lose the call.
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// Accepts every node with a certificate of the CA, whatever its name (see [`identity`](super::identity)).
+#[derive(Debug)]
+struct AnyNodeOfCa(Arc<WebPkiServerVerifier>);
+
+impl AnyNodeOfCa {
+    /// Returns true if the certificate is valid but does not allow server authentication, which a node
+    /// needs.
+    fn is_client_certificate(&self, chain: &[CertificateDer<'_>]) -> bool {
+        use CertificateError::{InvalidPurpose, InvalidPurposeContext};
+        let Some((own, intermediates)) = chain.split_first() else {
+            return false;
+        };
+        let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
+        let verified = self.verify_server_cert(own, intermediates, &name, &[], UnixTime::now());
+        matches!(
+            verified,
+            Err(rustls::Error::InvalidCertificate(
+                InvalidPurpose | InvalidPurposeContext { .. }
+            ))
+        )
+    }
+}
+
+impl ServerCertVerifier for AnyNodeOfCa {
+    fn verify_server_cert(
+        &self,
+        node: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        use CertificateError::{NotValidForName, NotValidForNameContext};
+        match self
+            .0
+            .verify_server_cert(node, intermediates, name, ocsp_response, now)
+        {
+            // The name is checked last, so this error means that all other checks have passed.
+            Err(rustls::Error::InvalidCertificate(
+                NotValidForName | NotValidForNameContext { .. },
+            )) => Ok(ServerCertVerified::assertion()),
+            other => other,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        node: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, node, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        node: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, node, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
