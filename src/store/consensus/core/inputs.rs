@@ -215,6 +215,24 @@ impl Core {
             }
         }
     }
+
+    /// Returns the report to send to the node at `to`.
+    pub fn request(&self, now: u64, to: &Location) -> Report {
+        // Include the configuration unless the receiver is known to have it. If several voters have reported
+        // from that address, assume the oldest of their configurations. If none has, include it too.
+        let oldest_id = self
+            .peers
+            .reports()
+            .filter(|report| report.sender.node.location == *to)
+            .map(|report| report.stamp)
+            .min();
+        let is_behind = oldest_id < Some(self.configuration.stamp);
+        Report {
+            configuration: is_behind.then(|| self.configuration.clone()),
+            relayed: self.coverage(now),
+            ..self.report(now)
+        }
+    }
 }
 
 /// Records the exit status of `member`, unless a stronger status is already known.
