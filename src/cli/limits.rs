@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use log::warn;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
 use crate::rpc::limits::ServerLimits;
 
@@ -109,11 +109,13 @@ fn connections_with(descriptors: u64) -> u64 {
 
 /// Raises the soft limit of file descriptors to `wanted`, or to the hard limit if that is lower.
 /// Returns the soft limit, which may have been higher already.
+#[allow(clippy::useless_conversion)] // `rlim_t` is `u64` on some systems and `u32` on others.
 fn raise_descriptors(wanted: u64) -> nix::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let wanted = rlim_t::try_from(wanted).unwrap_or(rlim_t::MAX);
     let raised = wanted.min(hard).max(soft);
     setrlimit(Resource::RLIMIT_NOFILE, raised, hard)?;
-    Ok(raised)
+    Ok(raised.into())
 }
 
 #[cfg(test)]

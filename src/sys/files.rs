@@ -35,7 +35,33 @@ pub(crate) fn free_bytes(path: &Path) -> u64 {
     if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get() {
         return kernel.free_bytes();
     }
-    statvfs(path).map_or(u64::MAX, |disk| {
-        disk.blocks_available() * disk.fragment_size()
-    })
+    match statvfs(path) {
+        // A file system without a fixed size, such as ramfs, reports that it has no blocks at all.
+        Ok(disk) if disk.blocks() > 0 => bytes_of(disk.blocks_available(), disk.fragment_size()),
+        _ => u64::MAX,
+    }
+}
+
+/// Returns the size of `count` blocks. Each argument has 32 or 64 bits, depending on the system.
+fn bytes_of(count: impl Into<u64>, block_size: impl Into<u64>) -> u64 {
+    count.into().saturating_mul(block_size.into())
+}
+
+/// Returns true if an operation failed because the file system is full or a quota is exceeded.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_that_reports_no_blocks_is_not_full() {
+        assert_eq!(statvfs("/proc").unwrap().blocks(), 0);
+        assert_eq!(free_bytes(Path::new("/proc")), u64::MAX);
+    }
 }

@@ -26,7 +26,10 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Sends as many bytes as the kernel accepts without blocking, and returns their number.
 pub fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
-    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
+    let flags = MsgFlags::MSG_DONTWAIT;
+    // On Apple's systems, the standard library suppresses SIGPIPE with a socket option instead.
+    #[cfg(not(target_vendor = "apple"))]
+    let flags = flags | MsgFlags::MSG_NOSIGNAL;
     match socket::send(stream.as_raw_fd(), bytes, flags) {
         Err(Errno::EAGAIN) => Ok(0),
         sent => Ok(sent?),

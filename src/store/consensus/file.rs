@@ -17,7 +17,7 @@ use super::wire::{from_promises, to_promises};
 use crate::diststore as wire;
 use crate::error::Error;
 use crate::store::placement::NodeId;
-use crate::sys::{sync_all, sync_directory};
+use crate::sys::{is_out_of_space, sync_all, sync_directory};
 
 const FORMAT: u8 = 1;
 const NAME: &str = "promises";
@@ -115,7 +115,7 @@ impl PromiseFile {
             sync_all(&file)
         };
         match create() {
-            Err(e) if e.kind() == io::ErrorKind::StorageFull => {
+            Err(e) if is_out_of_space(&e) => {
                 (self.make_room)();
                 create()?;
             }

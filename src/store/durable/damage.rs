@@ -234,7 +234,7 @@ fn batch(bytes: &[u8]) -> Option<(usize, u64)> {
                 checksum.update(head);
                 let key = u16::from_le_bytes(*head[10..].first_chunk()?);
                 let value = u32::from_le_bytes(*head[16..].first_chunk()?);
-                usize::from(key) + value as usize
+                usize::from(key).saturating_add(value as usize)
             }
             [CLEAR] => 8,
             _ => return None,
