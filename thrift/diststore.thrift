@@ -302,6 +302,8 @@ struct NodeStats {
     34: optional i64 certificate_expires_at,
     /** A sentence for each problem with the node's TLS files, such as a certificate that expires soon. */
     35: optional list<string> tls_warnings,
+    /** If the node has reached its memory limit, the reason with which it refuses writes. */
+    36: optional string full_memory,
 }
 
 /** What one node holds for a key. */

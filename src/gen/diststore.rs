@@ -1831,6 +1831,8 @@ pub struct NodeStats {
   pub certificate_expires_at: Option<i64>,
   /// A sentence for each problem with the node's TLS files, such as a certificate that expires soon.
   pub tls_warnings: Option<Vec<String>>,
+  /// If the node has reached its memory limit, the reason with which it refuses writes.
+  pub full_memory: Option<String>,
 }
 
 impl NodeStats {
@@ -1859,6 +1861,7 @@ impl NodeStats {
       stalled_by: None,
       certificate_expires_at: None,
       tls_warnings: None,
+      full_memory: None,
     }
   }
 }
@@ -1889,6 +1892,7 @@ impl TSerializable for NodeStats {
     let mut f_33: Option<Vec<locator::Location>> = None;
     let mut f_34: Option<i64> = None;
     let mut f_35: Option<Vec<String>> = None;
+    let mut f_36: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2025,6 +2029,10 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_35 = Some(val);
         },
+        36 => {
+          let val = i_prot.read_string()?;
+          f_36 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2056,6 +2064,7 @@ impl TSerializable for NodeStats {
       stalled_by: f_33,
       certificate_expires_at: f_34,
       tls_warnings: f_35,
+      full_memory: f_36,
     };
     Ok(ret)
   }
@@ -2202,6 +2211,11 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.full_memory {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 36))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2233,6 +2247,7 @@ impl Default for NodeStats {
       stalled_by: Some(Vec::new()),
       certificate_expires_at: Some(0),
       tls_warnings: Some(Vec::new()),
+      full_memory: Some("".to_owned()),
     }
   }
 }

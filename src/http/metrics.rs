@@ -79,6 +79,9 @@ store_keys gauge Number of keys stored on this node, not counting deleted keys
 store_primary_keys gauge Number of keys for which this node is the primary
 store_size_bytes gauge Estimated memory used by the keys and values on this node
 store_tombstones gauge Number of tombstones (records of deleted keys) on this node
+store_memory_full gauge 1 if this node refuses writes because it has reached its memory limit, otherwise 0
+store_memory_limit_bytes gauge Limit on the memory for keys and values on this node
+store_memory_used_bytes gauge Estimated memory that counts towards the limit of this node
 store_replicas gauge Configured number of replicas for each key
 store_settled gauge 1 if this node has completed the most recent rebalance, otherwise 0
 store_rebalance_phase gauge Phase of the current rebalance, from 0 (started) to 4 (settled)

@@ -79,6 +79,9 @@ struct Options {
     max_value: usize,
 
     /// Refuse writes once the keys and values on this node use more memory than this [default: no limit]
+    ///
+    /// Deleting keys makes room at once. A deleted key leaves a tombstone in memory for an hour. Tombstones may
+    /// take another quarter of this limit, or 64 MiB if that is more, before they count towards the limit.
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     max_memory: Option<usize>,
 

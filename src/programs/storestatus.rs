@@ -44,6 +44,8 @@ const STATUSES: &str = cli::client_statuses!(
 ///
 /// `disk full`: some nodes refuse writes because they have run out of disk space.
 ///
+/// `memory full`: some nodes refuse writes because they have reached their --max-memory.
+///
 /// `split`: some members are unreachable but may still be running, as in a network partition.
 #[derive(Parser)]
 #[command(name = "storestatus", version, disable_help_flag = true, after_help = STATUSES)]

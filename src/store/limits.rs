@@ -10,7 +10,8 @@ pub struct StoreLimits {
     /// The maximum value length, in bytes. It can be at most 16 MiB.
     pub value: usize,
     /// The limit on the estimated memory for keys and values, in bytes. Writes that would exceed it are
-    /// refused. Keys that a node takes over from departed nodes are accepted even above the limit.
+    /// refused. Keys that a node takes over from departed nodes are accepted even above the limit. The
+    /// tombstones of deleted keys may take another quarter of the limit, or 64 MiB if that is more.
     pub memory: usize,
 }
 

@@ -11,6 +11,7 @@ use super::moving::status_exchange::POLL_INTERVAL;
 use super::moving::sweeper::LastSweep;
 use super::placement::NodeId;
 use super::replication::stalled_writes::resend_stalled_writes;
+use super::storage::memory::MemoryLog;
 use super::store::Store;
 use super::table::Cursor;
 use crate::error::Error;
@@ -103,9 +104,9 @@ fn move_keys(store: &Store) {
 }
 
 /// Runs the expiry thread, which deletes expired values even if no client reads them. It also checks whether
-/// nodes with a full disk have free space again.
+/// nodes with a full disk have free space again, and logs when this node's memory is full.
 fn expire_values(store: &Store) {
-    let mut cursor = Cursor::default();
+    let (mut cursor, mut memory_log) = (Cursor::default(), MemoryLog::default());
     while store.view.wait_until_in_service() {
         // After the end of the table, or after an error, the scan starts again from the beginning.
         cursor = match store.expiry.expire_part(&cursor) {
@@ -116,6 +117,7 @@ fn expire_values(store: &Store) {
             }
         };
         store.coordinator.full_disks.refresh(&store.peers);
+        memory_log.update(store.storage.full_memory());
         store.view.rest(EXPIRY_PAUSE);
     }
 }

@@ -230,6 +230,29 @@ fn the_metrics_are_valid_and_their_sums_agree_with_the_status() {
 }
 
 #[test]
+fn full_memory_is_shown_until_keys_are_deleted() {
+    let options = [
+        &HTTP[..],
+        &["--bootstrap", "--replicas=1", "--max-memory=3000"],
+    ]
+    .concat();
+    let node = NodeProcess::start("storeserver", &options);
+    let (http, client) = (http_of(&node), StoreClient::new(node.location.clone()));
+    let shown = || {
+        let status = run("storestatus", &["-h", node.at()]).status.code();
+        let is_full = metric(&get(&http, "/metrics").body, "thrifty_store_memory_full");
+        (status, get(&http, "/readyz").status, is_full)
+    };
+    client.put(b"first", &[0; 2_000]).unwrap();
+    assert!(client.put(b"second", &[0; 2_000]).is_err());
+    assert_eq!(shown(), (Some(1), 503, 1.0));
+    let verdict = format!("memory full at {}: writes are refused", node.at());
+    assert_eq!(get_json(&http, "/status.json")["verdict"], verdict);
+    assert!(client.delete(b"first").unwrap());
+    assert_eq!(shown(), (Some(0), 200, 0.0));
+}
+
+#[test]
 fn a_store_with_a_directory_shows_what_its_disk_does() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");

@@ -14,7 +14,7 @@ use thrifty_p2p::store::versions::Entry;
 
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{Stores, settle, stats};
-use crate::common::{NodeProcess, SOON, eventually, run};
+use crate::common::{NodeProcess, SOON, eventually, program, run};
 
 const MIB: usize = 1 << 20;
 
@@ -64,6 +64,27 @@ impl SmallDisk {
         let data = self.path.join("data");
         let own = ["--advertise", "127.0.0.1", "--data", data.to_str().unwrap()];
         let node = NodeProcess::start("storeserver", &[&own, &HTTP[..], options].concat());
+        let client = StoreClient::new(node.location.clone());
+        (node, client)
+    }
+
+    /// Starts a node for which the size of this disk is a quota (see `quota.c`).
+    fn node_with_quota(&self, arguments: &[&str]) -> (NodeProcess, StoreClient) {
+        let (source, library) = (self.path.join("quota.c"), self.path.join("quota.so"));
+        if !library.exists() {
+            fs::write(&source, include_str!("quota.c")).unwrap();
+            let mut compiler = Command::new("cc");
+            compiler
+                .args(["-shared", "-fPIC", "-o"])
+                .args([&library, &source]);
+            assert!(compiler.status().unwrap().success());
+        }
+        let mut command = Command::new(program("storeserver"));
+        command.args(["--port=0", "--advertise=127.0.0.1", "--data"]);
+        command.arg(self.path.join("data")).args(arguments);
+        command.env("LD_PRELOAD", library);
+        let mut node = NodeProcess::spawn_command(command, "the node with a quota".to_owned());
+        node.wait_until_it_serves();
         let client = StoreClient::new(node.location.clone());
         (node, client)
     }
@@ -128,6 +149,68 @@ fn deletions_make_room_on_a_disk_that_the_store_has_filled() {
     for number in 0..=written {
         assert!(client.get(&key(number)).unwrap() == (number < 3).then(|| large(number)));
     }
+}
+
+#[test]
+fn an_exceeded_quota_counts_as_a_full_disk() {
+    long_test!();
+    let Some(disk) = SmallDisk::new(140) else {
+        return;
+    };
+    let (mut node, client) = disk.node_with_quota(&["--bootstrap", "--replicas=1"]);
+    // So that the filler does not take the ballast too.
+    node.signal("STOP");
+    disk.fill(4 * MIB);
+    node.signal("CONT");
+    let refusal = |number| Some((number, client.put(&key(number), &large(number)).err()?));
+    let (written, why) = (0..20).find_map(refusal).unwrap();
+    assert!(why.to_string().contains("is full"), "{why}");
+    node.wait_for("check the disk quota");
+    assert!(ask("storestatus", &node).1.contains("disk full at"));
+    for number in 3..written {
+        assert!(client.delete(&key(number)).unwrap());
+    }
+    disk.make_room();
+    wait_for_room(&node, &client);
+    node.kill();
+
+    disk.fill(4 * MIB);
+    let (node, client) = disk.node_with_quota(&[]);
+    node.wait_for("data is full");
+    for number in 0..=written {
+        assert!(client.get(&key(number)).unwrap() == (number < 3).then(|| large(number)));
+    }
+    disk.make_room();
+    wait_for_room(&node, &client);
+}
+
+#[test]
+fn an_idle_node_gives_back_the_space_of_deleted_overwritten_and_expired_values() {
+    long_test!();
+    let Some(disk) = SmallDisk::new(400) else {
+        return;
+    };
+    let (mut node, client) = disk.node(&["--bootstrap"]);
+    for number in 0..3 {
+        client.put(&key(0), &large(number)).unwrap();
+        client.put(&key(1 + number), &large(number)).unwrap();
+        let (expiring, ttl) = (key(20 + number), Duration::from_secs(2));
+        client
+            .put_expiring(&expiring, &large(number), ttl, None)
+            .unwrap();
+    }
+    (1..=3).for_each(|number| assert!(client.delete(&key(number)).unwrap()));
+    node.kill();
+    let (mut node, _) = disk.node(&[]);
+    // The node holds 8 MiB of ballast.
+    eventually("the space is free", MERGED, || {
+        let disk = nix::sys::statvfs::statvfs(&disk.path).unwrap();
+        disk.blocks_available() * disk.fragment_size() > 387 * MIB as u64
+    });
+    node.kill();
+    let (node, client) = disk.node(&[]);
+    assert!(client.get(&key(0)).unwrap() == Some(large(2)));
+    assert_eq!(ask("storelist", &node).1, "large 0\n");
 }
 
 #[test]

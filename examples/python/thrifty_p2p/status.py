@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from .address import name_of
@@ -25,7 +25,7 @@ class NodeStatus(NamedTuple):
 class Status:
     """A snapshot of the health of a store. Legacy nodes are not included."""
 
-    is_safe: bool  # the store is settled and fully replicated, with no unreachable member and no full disk
+    is_safe: bool  # the store is settled and fully replicated, with no unreachable member and no full node
     is_settled: bool  # all nodes respond and have finished rebalancing
     safe_deaths: int  # how many nodes can fail at the same time without losing a key
     copies: int  # how many replicas each key has once the store is settled
@@ -34,6 +34,7 @@ class Status:
     nodes: dict[str, NodeStatus | None]  # the status of each node, or None if the node does not respond
     out_of_reach: list[str]  # members that appear down but may be running behind a network partition
     full_disks: list[str]  # nodes that refuse to store values because their disk is full
+    full_memories: list[str] = field(default_factory=list)  # nodes that have reached their memory limit
 
     def __str__(self) -> str:
         state = "settled" if self.is_settled else "not settled"
@@ -41,6 +42,8 @@ class Status:
         text = f"{'safe' if self.is_safe else 'not safe'}: {state}, {self.copies} of {self.replicas} copies"
         if self.full_disks:
             text += f"; full disk at {', '.join(self.full_disks)}"
+        if self.full_memories:
+            text += f"; full memory at {', '.join(self.full_memories)}"
         return f"{text}; no answer from {', '.join(missing)}" if missing else text
 
 
@@ -54,13 +57,15 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
     # Use fresh connections. On an old connection, a node that has restarted would appear not to respond.
     peers.close()
     nodes: dict[str, NodeStatus | None] = {}
-    answers, full_disks = [], []
+    answers, full_disks, full_memories = [], [], []
     for name, stats in at_each(members, stats_of).items():
         if not isinstance(stats, CallFailed):
             nodes[name] = NodeStatus(stats.keys, stats.bytes, stats.serving and stats.phase == Phase.SETTLED)
             answers.append(stats)
             if stats.full_disk:
                 full_disks.append(name)
+            if stats.full_memory:
+                full_memories.append(name)
         elif not is_unknown_method(stats.__cause__):
             nodes[name] = None
     replicas = max([1, *(stats.replicas or 1 for stats in answers)])
@@ -69,7 +74,7 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
     is_settled = all(node and node.is_settled for node in nodes.values())
     is_whole = is_settled and not out_of_reach
     return Status(
-        is_safe=is_whole and copies == replicas and not full_disks,
+        is_safe=is_whole and copies == replicas and not full_disks and not full_memories,
         is_settled=is_settled,
         safe_deaths=max(copies - 1, 0) if is_whole else 0,
         copies=copies,
@@ -78,4 +83,5 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
         nodes=nodes,
         out_of_reach=out_of_reach,
         full_disks=full_disks,
+        full_memories=full_memories,
     )

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use crate::sys::free_bytes;
+use crate::sys::{free_bytes, is_out_of_space};
 
 /// The size of the ballast file, in bytes.
 const SIZE: u64 = 8 << 20;
@@ -22,6 +22,8 @@ pub(super) enum Ballast {
     },
     /// The file system cannot preallocate space.
     Unavailable,
+    /// The file system reports plenty of space but had none for the ballast, so a quota must be exceeded.
+    Denied,
 }
 
 impl Ballast {
@@ -37,8 +39,12 @@ impl Ballast {
                 return free.saturating_add(SIZE);
             }
             Ballast::Released if free > 4 * SIZE => {
-                let file = allocate(&database.with_extension("ballast"));
-                *self = file.map_or(Ballast::Unavailable, |_file| Ballast::Held { _file });
+                let file = unnamed_file(&database.with_extension("ballast"));
+                *self = match file.and_then(|file| allocate(&file, 0, SIZE).map(|()| file)) {
+                    Ok(_file) => Ballast::Held { _file },
+                    Err(e) if is_out_of_space(&e) => Ballast::Denied,
+                    Err(_) => Ballast::Unavailable,
+                };
             }
             _ => (),
         }
@@ -46,12 +52,27 @@ impl Ballast {
     }
 }
 
-fn allocate(path: &Path) -> io::Result<File> {
+/// Creates a file that disappears when it is closed.
+pub(super) fn unnamed_file(path: &Path) -> io::Result<File> {
     let file = File::create(path)?;
     fs::remove_file(path)?;
-    #[cfg(target_os = "linux")]
-    nix::fcntl::posix_fallocate(&file, 0, SIZE as _)?;
-    #[cfg(not(target_os = "linux"))]
-    io::copy(&mut io::Read::take(io::repeat(1), SIZE), &mut &file)?;
     Ok(file)
+}
+
+/// Allocates disk space for `bytes` bytes of `file`, beginning at the offset `start`.
+#[cfg(target_os = "linux")]
+pub(super) fn allocate(file: &File, start: u64, bytes: u64) -> io::Result<()> {
+    let offset = |number: u64| number.try_into().map_err(io::Error::other);
+    Ok(nix::fcntl::posix_fallocate(
+        file,
+        offset(start)?,
+        offset(bytes)?,
+    )?)
+}
+
+/// Allocates disk space for `bytes` bytes of `file`, beginning at the offset `start`, by writing to it.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn allocate(mut file: &File, start: u64, bytes: u64) -> io::Result<()> {
+    io::Seek::seek(&mut file, io::SeekFrom::Start(start))?;
+    io::copy(&mut io::Read::take(io::repeat(1), bytes), &mut file).map(drop)
 }

@@ -7,6 +7,8 @@
 //!   Without writes nothing is merged, so a deletion alone frees no space. While the worker is merging, the
 //!   memtable and the journal can grow without limit.
 //! * A journal is removed during a flush, once it has reached 64 MB. It is synced before the next one starts.
+//! * On opening, the journal with the highest number becomes the current one, even if it is empty. Batches that
+//!   are newer than every row in the tables are replayed, and sequence numbers continue after the newest row.
 //! * A merge writes its output while its input still exists. Rows are ordered by md5, so the input may be all
 //!   tables. The input is removed only when the next memtable is sealed.
 //! * After any error in the worker or the journal, the database is *poisoned* until it is reopened.
@@ -40,6 +42,12 @@ const TABLE: u64 = 64 << 20;
 
 /// The maximum overhead of one row in a table, in bytes.
 const ROW_OVERHEAD: u64 = 24;
+
+/// The most bytes that a checkpoint flushes. Writes wait during a checkpoint.
+const MAX_CHECKPOINT: u64 = 16 << 20;
+
+/// An upper bound on the bytes that a flush writes in addition to its rows.
+const METADATA: u64 = 1 << 20;
 
 /// After this many batches have found the memtable full, `append` seals it without waiting for the worker.
 const MAX_REQUESTS: u32 = 128;
@@ -154,8 +162,9 @@ impl Database {
     }
 
     /// Merges all tables, which drops overwritten and deleted rows. Returns false if there is no space for the
-    /// live rows, or if the worker is busy. Blocks while all rows are read and rewritten.
-    pub fn merge_all(&self) -> Result<bool> {
+    /// live rows, on the disk or within `quota` bytes, or if the worker is busy. Blocks while all rows are read and
+    /// rewritten.
+    pub fn merge_all(&self, quota: u64) -> Result<bool> {
         let tree = &self.rows.tree;
         let (stored, mut count, mut bytes) = (tree.approximate_len(), 0, 0);
         let beginning = self.requests.lock();
@@ -170,7 +179,7 @@ impl Database {
             return Ok(true);
         }
         let flushed = tree.version_memtable_size_sum().min(bytes);
-        if free_bytes(self.rows.path()) < flushed + bytes || !self.flush()? {
+        if free_bytes(self.rows.path()).min(quota) < flushed + bytes || !self.flush()? {
             return Ok(false);
         }
         self.remove_merged()?;
@@ -188,13 +197,33 @@ impl Database {
                 self.wait_for_worker()?
             });
         }
+        self.flush_here()?;
+        Ok(true)
+    }
+
+    /// Moves all rows into tables, so that the journals are not needed until the next append. Returns false and
+    /// does nothing if the rows do not fit into `free` bytes, or if flushing and closing would take long.
+    pub fn checkpoint(&self, free: u64) -> Result<bool> {
+        let tree = &self.rows.tree;
+        let unflushed = tree.version_memtable_size_sum();
+        let is_working = self.has_worker
+            && (self.rows.sealed_memtable_count() > 0 || self.database.active_compactions() > 0);
+        if is_working || unflushed > MAX_CHECKPOINT || free < 2 * unflushed + METADATA {
+            return Ok(false);
+        }
+        self.flush_here()?;
+        Ok(tree.get_highest_memtable_seqno().is_none())
+    }
+
+    /// Flushes all memtables on the calling thread.
+    fn flush_here(&self) -> Result<()> {
         let (tree, appending) = (&self.rows.tree, self.requests.lock());
         // Sync the journal first, so that a table never holds a row that the journal could still lose.
         self.database.persist(PersistMode::SyncData)?;
         tree.rotate_memtable();
         drop(appending);
         tree.flush(&tree.get_flush_lock(), self.sequence())?;
-        Ok(true)
+        Ok(())
     }
 
     /// Waits until the worker is neither flushing nor merging. Returns false on a timeout.

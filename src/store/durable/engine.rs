@@ -8,23 +8,28 @@
 //! The disk reserve covers everything that fjall may write in the background. If another process takes that
 //! space, fjall fails. The database is then reopened without its background worker, and recovers as it would
 //! after a crash. When there is space again, it is reopened with the worker.
+//!
+//! Fjall frees no space while it is idle, so the engine [reviews](super::waste) its files and frees the space itself.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::{fs, io};
 
-use log::warn;
+use log::{debug, warn};
 
 use super::ballast::Ballast;
 use super::damage::{self, SyncMark};
 use super::database::Database;
-use super::journal::Journal;
-use super::reclaimer::Reclaimer;
+use super::journal::{Journal, journal_bytes};
+use super::quota::{Quota, allocatable};
+use super::reclaimer::{Motive, Reclaimer};
 use super::room::Room;
 use super::row::{Change, Stored, decode};
+use super::waste::{Activity, Footprint, Reviews};
 use crate::parallel::parallel_map;
 use crate::store::table::STRIPES;
-use crate::sys::{Mutex, free_bytes};
+use crate::sys::{Instant, Mutex, free_bytes, is_out_of_space};
 
 /// The size limit of the memtable, in bytes. The memtable holds the changes that are on disk only in the journal.
 pub const MEMTABLE: u64 = 8 * 1024 * 1024;
@@ -48,7 +53,10 @@ pub enum SyncMode {
 /// A callback that receives each entry loaded from disk. It is called from several threads.
 pub type OnStored<'a> = dyn Fn(Stored<'_>) + Sync + 'a;
 
-/// Stores rows on disk. All methods except `load` are called from a single thread.
+/// Returns the estimated disk space that the current rows of all keys need, in bytes. It must be quick.
+pub type LiveBytes = dyn Fn() -> u64 + Send + Sync;
+
+/// Stores rows on disk. All methods except `load` and `track_live_bytes` are called from a single thread.
 pub trait Engine: Send + Sync {
     /// Atomically appends changes to distinct keys. Until the next sync, the changes survive a crash of the
     /// process but may be lost in a power cut.
@@ -79,8 +87,12 @@ pub trait Engine: Send + Sync {
     /// Fails if a file is damaged or cannot be read.
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()>;
 
-    /// Measures the free space, and tries to reclaim some if it is low. It is called before each batch, and at
-    /// least twice per second.
+    /// Tells the engine how to find out how much space it needs. From then on, the engine frees the space that
+    /// it takes beyond that. The estimate only decides when to do so, and never which rows are kept.
+    fn track_live_bytes(&self, _live_bytes: Box<LiveBytes>) {}
+
+    /// Measures the free space, and tries to reclaim some if it is low or if much is wasted. It is called before
+    /// each batch, and at least twice per second.
     ///
     /// # Errors
     /// Fails if the database has failed. The engine must not be used after that.
@@ -94,6 +106,7 @@ pub struct Fjall {
     path: PathBuf,
     memtable: u64,
     mark: Option<SyncMark>,
+    live_bytes: OnceLock<Box<LiveBytes>>,
     /// Locked during each engine call. Client requests never take this lock.
     state: Mutex<State>,
     /// Locked during a sync. Client requests never take this lock.
@@ -106,6 +119,9 @@ struct State {
     /// `None` if the database could not be reopened.
     database: Option<Database>,
     ballast: Ballast,
+    /// Present while the space is limited by something that the file system does not report.
+    quota: Option<Quota>,
+    reviews: Reviews,
     /// True if the last check found too little space for fjall's worker.
     is_cramped: bool,
 }
@@ -113,6 +129,13 @@ struct State {
 impl State {
     fn database(&self) -> fjall::Result<Database> {
         self.database.clone().ok_or(fjall::Error::Poisoned)
+    }
+
+    fn start_merge(&mut self, motive: Motive) {
+        let quota = self.quota.as_ref().map_or(u64::MAX, Quota::free);
+        if let Some(database) = &self.database {
+            self.reclaimer.start(database, motive, quota);
+        }
     }
 }
 
@@ -131,6 +154,7 @@ impl Fjall {
             path: path.to_owned(),
             memtable,
             mark: None,
+            live_bytes: OnceLock::new(),
             state: Mutex::new(state),
             journal: Mutex::new(Journal::open(path).map_err(failed("open", path))?),
         })
@@ -157,7 +181,12 @@ impl Fjall {
                 warn!(
                     "{path} has run out of disk space; pausing compaction until space is available"
                 );
+                // This is measured first, because reopening frees the output of a failed merge.
+                let seems_roomy = free_bytes(&self.path) >= MARGIN / 2;
                 self.reopen(&mut state, false)?;
+                if seems_roomy {
+                    self.suspect_quota(&mut state);
+                }
                 step(&mut state)
             }
             result => result,
@@ -168,17 +197,36 @@ impl Fjall {
     fn is_lack_of_room(&self, state: &State, error: &fjall::Error) -> bool {
         match error {
             fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => {
-                e.kind() == io::ErrorKind::StorageFull
+                is_out_of_space(e)
             }
             // The worker does not report why it failed, so infer the cause from the free space.
-            fjall::Error::Poisoned => state.is_cramped || free_bytes(&self.path) < MARGIN / 2,
+            fjall::Error::Poisoned => {
+                let little = MARGIN / 2;
+                state.is_cramped
+                    || free_bytes(&self.path) < little
+                    || allocatable(&self.path, little) < little
+            }
             _ => false,
         }
+    }
+
+    /// Stops trusting the free space that the file system reports.
+    fn suspect_quota(&self, state: &mut State) {
+        let path = self.path.display();
+        warn!(
+            "{path} cannot grow although its file system reports free space; check the disk quota"
+        );
+        (state.ballast, state.quota) = (Ballast::Released, Some(Quota::default()));
     }
 
     /// Closes and reopens the database, which discards a torn batch and the output of a failed merge.
     fn reopen(&self, state: &mut State, has_worker: bool) -> io::Result<()> {
         *state = State::default();
+        self.open_again(state, has_worker)
+    }
+
+    /// Opens the database after it has been closed.
+    fn open_again(&self, state: &mut State, has_worker: bool) -> io::Result<()> {
         // There was no power cut, so only the last batch can be torn.
         let database = open_checked(&self.path, SyncMode::Always, self.memtable, has_worker)?;
         if let Some(mark) = &self.mark {
@@ -192,6 +240,10 @@ impl Fjall {
         let database = state.database()?;
         state.reclaimer.poll()?;
         database.check()?;
+        if let Some(room) = self.room_under_quota(state, &database) {
+            state.is_cramped = true;
+            return Ok(room);
+        }
         let mut measure = |done| Room {
             free: state.ballast.adjust(&self.path),
             reserve: MARGIN + database.work().saturating_sub(done),
@@ -204,12 +256,81 @@ impl Fjall {
         state.is_cramped = room.free < room.reserve - MARGIN / 2;
         Ok(room)
     }
+
+    /// Returns the room that a quota leaves, or `None` if no quota is known to leave too little.
+    fn room_under_quota(&self, state: &mut State, database: &Database) -> Option<Room> {
+        if matches!(state.ballast, Ballast::Denied) {
+            self.suspect_quota(state);
+        }
+        let quota = state.quota.as_mut()?;
+        let reserve = MARGIN + database.work();
+        // A measurement would take the space that the merge needs.
+        if !state.reclaimer.is_running() {
+            quota.measure(&self.path, Room { free: 0, reserve }.lack());
+        }
+        let free = quota.free();
+        let room = Room { free, reserve };
+        if room.lack() == 0 {
+            state.quota = None;
+            return None;
+        }
+        Some(room)
+    }
+
+    /// Frees the space of the journals and of dead rows, if enough is wasted. No merge may be running.
+    fn review(&self, activity: Activity, room: Room) -> io::Result<()> {
+        let Some(live) = self.live_bytes.get().map(|live_bytes| live_bytes()) else {
+            return Ok(());
+        };
+        let measure = |state: &mut State| {
+            let database = state.database()?;
+            database.remove_merged()?;
+            Ok(Footprint {
+                tables: database.rows.disk_space(),
+                journals: journal_bytes(&self.path),
+                live,
+            })
+        };
+        let mut files = self.attempt("write to", measure)?;
+        if files.wants_new_journal(activity) {
+            debug!(
+                "replacing the journal of {}: {files:?}",
+                self.path.display()
+            );
+            self.replace_journals(room)?;
+            // The rows that were only in the journals are now in the tables.
+            files = self.attempt("write to", measure)?;
+        }
+        if files.wants_merge(activity) {
+            self.state.lock().start_merge(Motive::Waste);
+        }
+        Ok(())
+    }
+
+    /// Replaces the journals by an empty one. Fjall has no call for that, so the database is closed meanwhile.
+    /// Nothing can be appended after the checkpoint, because this thread is the only one that appends.
+    fn replace_journals(&self, room: Room) -> io::Result<()> {
+        if !self.attempt("write to", |state| state.database()?.checkpoint(room.free))? {
+            return Ok(());
+        }
+        let state = &mut *self.state.lock();
+        let has_worker = state.database.take().is_some_and(|open| open.has_worker);
+        let replaced = self.journal.lock().replace_all(&self.path);
+        replaced.map_err(failed("replace the journal of", &self.path))?;
+        self.open_again(state, has_worker)
+    }
 }
 
 impl Engine for Fjall {
     fn append(&self, changes: Vec<Change>) -> io::Result<()> {
+        let bytes = changes.iter().map(Change::size).sum::<usize>() as u64;
         self.attempt("write to", |state| {
             state.reclaimer.on_append();
+            state.reviews.on_append(bytes);
+            if let Some(quota) = &mut state.quota {
+                // The journal's overhead at most doubles the size.
+                quota.spend(2 * bytes);
+            }
             state.database()?.append(&changes)
         })
     }
@@ -250,16 +371,26 @@ impl Engine for Fjall {
         loaded.into_iter().collect()
     }
 
+    fn track_live_bytes(&self, live_bytes: Box<LiveBytes>) {
+        self.live_bytes.get_or_init(|| live_bytes);
+    }
+
     fn room(&self) -> io::Result<Room> {
         let followed = self.journal.lock().follow(&self.path);
         followed.map_err(failed("sync", &self.path))?;
         let room = self.attempt("write to", |state| self.look(state))?;
-        let state = &mut *self.state.lock();
-        match &state.database {
-            _ if state.reclaimer.is_running() => (),
-            Some(open) if !open.has_worker && !state.is_cramped => self.reopen(state, true)?,
-            Some(open) if room.lack() > 0 => state.reclaimer.start(open),
-            _ => (),
+        let mut state = self.state.lock();
+        if state.reclaimer.is_running() {
+            return Ok(room);
+        }
+        let lacks_worker = state.database.as_ref().is_some_and(|open| !open.has_worker);
+        if lacks_worker && !state.is_cramped {
+            self.reopen(&mut state, true)?;
+        } else if let Some(activity) = state.reviews.take_due(Instant::now()) {
+            drop(state);
+            self.review(activity, room)?;
+        } else if room.lack() > 0 {
+            state.start_merge(Motive::FullDisk);
         }
         Ok(room)
     }
@@ -289,3 +420,6 @@ fn failed<E: ToString>(done: &'static str, path: &Path) -> impl Fn(E) -> io::Err
         io::Error::other(format!("cannot {done} {path}: {error}"))
     }
 }
+
+#[cfg(test)]
+mod tests;

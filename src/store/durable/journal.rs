@@ -6,9 +6,13 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::sys::sync_data;
+use crate::sys::{is_out_of_space, sync_all, sync_data, sync_directory};
+
+/// The unit in which the operating system counts the blocks of a file, in bytes.
+const BLOCK: u64 = 512;
 
 /// The newest journal file and its number. The file stays open even while the database is reopened.
 pub(super) struct Journal(File, u64);
@@ -35,6 +39,36 @@ impl Journal {
         self.follow(database)?;
         sync_data(&self.0)
     }
+
+    /// Replaces all journals by an empty one, unless there is no room to create it. The database must be
+    /// closed, and all its rows must be in tables. A power cut at any step leaves a database with the same rows.
+    pub fn replace_all(&mut self, database: &Path) -> io::Result<()> {
+        // Once there is a newer journal, a torn end of this journal would count as corruption.
+        self.sync(database)?;
+        let old = journals(database)?;
+        // The new journal comes first, because a database without a journal counts as damaged.
+        match File::create_new(database.join(format!("{}.jnl", self.1 + 1))) {
+            Err(e) if is_out_of_space(&e) => return Ok(()),
+            created => sync_all(&created?)?,
+        }
+        sync_directory(database)?;
+        // The journals must disappear from the disk oldest first. Fjall may replay a journal that it has
+        // already flushed, which would bring a removed row back if the journal with its removal were gone.
+        for (_, path) in old {
+            fs::remove_file(path)?;
+            sync_directory(database)?;
+        }
+        *self = Journal::open(database)?;
+        Ok(())
+    }
+}
+
+/// Returns the disk space that the journals of a database take. Fjall creates them as sparse files.
+pub(super) fn journal_bytes(database: &Path) -> u64 {
+    // The worker can remove a journal at any moment, so a file that cannot be examined counts as empty.
+    let journals = journals(database).unwrap_or_default();
+    let files = journals.iter().filter_map(|(_, path)| path.metadata().ok());
+    files.map(|file| file.blocks() * BLOCK).sum()
 }
 
 /// Returns the journals of a database with their numbers, oldest first.

@@ -9,7 +9,8 @@
 //! * [`engine`] defines the storage engine, and explains why it is fjall.
 //! * `database` holds the code that depends on fjall's internals.
 //! * `journal` syncs fjall's journal in a way that cannot miss an error.
-//! * [`room`], `reclaimer` and `ballast` decide what a full disk accepts, and free up space.
+//! * [`room`], `ballast` and `quota` measure the free space, and decide what a full disk accepts.
+//! * `waste` and `reclaimer` decide when to free the space of deleted and overwritten rows, and free it.
 //! * `damage` detects corruption that fjall would ignore.
 //! * [`row`] defines the on-disk encoding of an entry.
 //! * [`committer`] groups many changes into one sync.
@@ -25,7 +26,9 @@ mod database;
 pub mod directory;
 pub mod engine;
 mod journal;
+mod quota;
 mod reclaimer;
 pub mod room;
 pub mod row;
 mod sync_timer;
+mod waste;

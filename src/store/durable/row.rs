@@ -15,6 +15,10 @@ const POINT: usize = 4;
 const HEAD: usize = 9;
 const ID: usize = 16;
 
+/// The approximate size of a row in the engine's tables, without its key and value. The engine adds a few bytes
+/// of its own.
+pub(crate) const STORED_OVERHEAD: usize = POINT + HEAD + ID + 16;
+
 /// The flag bits in the first byte of a row.
 const TOMBSTONE: u8 = 1;
 const HAS_ID: u8 = 2;

@@ -45,7 +45,9 @@ impl Source for VisibleStore {
     }
 
     fn alarm(&self) -> Option<String> {
-        self.store.storage.disk().full().map(String::from)
+        let storage = &self.store.storage;
+        let full = storage.disk().full().or_else(|| storage.full_memory());
+        full.map(String::from)
     }
 
     fn status(&self) -> Result<Value, Error> {
@@ -71,6 +73,12 @@ impl Source for VisibleStore {
         metrics.add("store_primary_keys", primary_keys(store));
         metrics.add("store_size_bytes", table.bytes());
         metrics.add("store_tombstones", table.tombstones());
+        let (memory, is_full) = (&store.storage.memory, store.storage.full_memory().is_some());
+        metrics.add("store_memory_full", u8::from(is_full));
+        if let Some(limit) = memory.limit() {
+            metrics.add("store_memory_limit_bytes", limit);
+            metrics.add("store_memory_used_bytes", memory.counted(table.usage()));
+        }
         metrics.add("store_replicas", routing.replicas().unwrap_or(0));
         metrics.add("store_settled", u8::from(routing.is_settled()));
         metrics.add("store_rebalance_phase", routing.phase() as u8);
@@ -130,6 +138,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         is_stopped: Some(!store.view.has_quorum()),
         stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
         full_disk: store.storage.disk().full().map(String::from),
+        full_memory: store.storage.full_memory().map(String::from),
         out_of_service: Some(
             faults
                 .into_iter()

@@ -130,9 +130,9 @@ impl StoreStatus {
     }
 
     /// Returns true if the store is settled, every key has the configured number of replicas, no member is
-    /// unreachable, and no disk is full.
+    /// unreachable, and no node has a full disk or full memory.
     pub fn is_safe(&self) -> bool {
-        let has_room = self.full_disks().is_empty();
+        let has_room = self.full_disks().is_empty() && self.full_memories().is_empty();
         self.is_whole() && self.copies_of_each() == self.replicas() && has_room
     }
 
@@ -189,6 +189,15 @@ impl StoreStatus {
     /// Returns the nodes that refuse to store values because their disks are full.
     pub fn full_disks(&self) -> Vec<&str> {
         let full = self.nodes.iter().filter(|node| node.full_disk().is_some());
+        full.map(|node| node.location.name()).collect()
+    }
+
+    /// Returns the nodes that refuse writes because they have reached their memory limit.
+    pub fn full_memories(&self) -> Vec<&str> {
+        let full = self
+            .nodes
+            .iter()
+            .filter(|node| node.full_memory().is_some());
         full.map(|node| node.location.name()).collect()
     }
 
@@ -267,12 +276,18 @@ impl StoreStatus {
 
 impl NodeStatus {
     fn full_disk(&self) -> Option<&str> {
-        // The generated Thrift code uses an empty string as the default, which means that the disk is not full.
-        self.stats
-            .as_ref()?
-            .full_disk
-            .as_deref()
-            .filter(|why| !why.is_empty())
+        self.reason(|stats| &stats.full_disk)
+    }
+
+    fn full_memory(&self) -> Option<&str> {
+        self.reason(|stats| &stats.full_memory)
+    }
+
+    /// Returns the reason for refusing writes that the given field of the node's statistics holds.
+    fn reason(&self, field: impl Fn(&NodeStats) -> &Option<String>) -> Option<&str> {
+        // The generated Thrift code uses an empty string as the default, which means that there is no reason.
+        let reason = field(self.stats.as_ref()?).as_deref();
+        reason.filter(|why| !why.is_empty())
     }
 
     /// Returns the fault of a node that stays in service because the cluster needs it.

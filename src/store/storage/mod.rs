@@ -4,6 +4,7 @@
 //! the same key, it keeps the entry with the larger version, in whichever order they arrive.
 
 pub(super) mod key_locks;
+pub(super) mod memory;
 pub mod pending_writes;
 
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -11,16 +12,17 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use arc_swap::ArcSwapOption;
 
 use self::key_locks::KeyLocks;
+use self::memory::MemoryBudget;
 use self::pending_writes::PendingWrites;
 use crate::error::Error;
 use crate::refusal::StoreError;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
 use crate::store::durable::room::Need;
-use crate::store::durable::row::Change;
+use crate::store::durable::row::{Change, STORED_OVERHEAD};
 use crate::store::limits::StoreLimits;
 use crate::store::placement::Key;
-use crate::store::table::{Page, Table};
+use crate::store::table::{Page, Table, Usage};
 use crate::store::versions::Entry;
 
 /// This node's data. Shared between threads; each field does its own locking.
@@ -34,6 +36,7 @@ pub(crate) struct Storage {
     /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Table>,
     pub limits: StoreLimits,
+    pub memory: MemoryBudget,
     /// The writer of the data directory. If the node has a data directory, this is set before the node joins.
     disk: OnceLock<Disk>,
 }
@@ -41,6 +44,7 @@ pub(crate) struct Storage {
 impl Storage {
     pub fn new(limits: StoreLimits) -> Arc<Storage> {
         Arc::new(Storage {
+            memory: MemoryBudget::new(limits.clone()),
             limits,
             ..Storage::default()
         })
@@ -68,7 +72,16 @@ impl Storage {
                 "this store already has a data directory and cannot use a second one".into(),
             ));
         }
-        self.recovered.store(Some(Arc::new(recovered)));
+        let recovered = Arc::new(recovered);
+        let (table, loaded) = (self.table.clone(), Arc::downgrade(&recovered));
+        // The rows that were loaded from disk are not waste while the node still waits to use or discard them.
+        directory.engine().track_live_bytes(Box::new(move || {
+            let loaded = loaded
+                .upgrade()
+                .map_or(0, |rows| rows.bytes_with(STORED_OVERHEAD));
+            table.bytes_with(STORED_OVERHEAD).max(loaded) as u64
+        }));
+        self.recovered.store(Some(recovered));
         Ok(())
     }
 
@@ -114,21 +127,21 @@ impl Storage {
     pub fn check_replicated_write(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
         // A replica whose memory is full still accepts a deletion for which the primary had room.
         let mut used = if entry.is_tombstone() {
-            0
+            Usage::default()
         } else {
-            self.table.bytes()
+            self.table.usage()
         };
         self.check_room(&mut used, [(key, entry)])
     }
 
-    /// Checks that this node has room for all these entries together. `used` is the number of bytes of memory
-    /// that are already in use, and the function adds the bytes that the entries need.
+    /// Checks that this node has room for all these entries together. `used` is the memory that is already in
+    /// use, and the function adds the memory that the entries need.
     ///
     /// # Errors
     /// Fails at the first entry that exceeds a size limit or the memory limit, or for which the disk is too full.
     pub fn check_room<'a>(
         &self,
-        used: &mut usize,
+        used: &mut Usage,
         entries: impl IntoIterator<Item = (Key<'a>, &'a Entry)>,
     ) -> Result<(), StoreError> {
         for (key, entry) in entries {
@@ -138,19 +151,20 @@ impl Storage {
                 Need::Value
             };
             self.disk().check_room(need)?;
-            // Computing the growth costs a lookup in the table, which is wasted if there is no memory limit.
-            let has_memory_limit = self.limits.memory != usize::MAX;
-            let growth = if has_memory_limit {
-                self.table.growth(key, entry)
-            } else {
-                0
-            };
             self.limits
                 .check_sizes(key.bytes.len(), entry.value_len())?;
-            self.limits.check_memory(growth, *used)?;
-            *used += growth;
+            // The check costs a lookup in the table, which is wasted if there is no memory limit.
+            if self.memory.limit().is_some() {
+                let (old, new) = (self.table.usage_of(key), Usage::of(key, entry));
+                self.memory.admit(used, old, new)?;
+            }
         }
         Ok(())
+    }
+
+    /// Returns the refusal that writes receive if the memory is full, or else `None`.
+    pub fn full_memory(&self) -> Option<StoreError> {
+        self.memory.full(self.table.usage())
     }
 
     /// Returns true if the disk has room for a page of keys that a rebalance has copied. Only the entries that

@@ -20,7 +20,7 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use self::row::estimated_size;
+use self::row::OVERHEAD;
 use crate::store::placement::Key;
 use crate::store::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
@@ -28,8 +28,8 @@ use crate::sys::{Mutex, MutexGuard};
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub use self::pages::Page;
 pub(crate) use self::pages::{PAGE, SMALL_PAGE};
-pub(crate) use self::row::Row;
 pub use self::row::Tombstone;
+pub(crate) use self::row::{Row, Usage};
 
 /// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
 /// small.
@@ -90,8 +90,9 @@ pub struct Table {
     tombstones: AtomicI64,
     /// The number of values that have an expiry time.
     expiring: AtomicI64,
-    /// Estimated bytes of all keys, values and tombstones.
-    bytes: AtomicI64,
+    /// The estimated memory of the keys with a value, including their values.
+    value_bytes: AtomicI64,
+    tombstone_bytes: AtomicI64,
 }
 
 type Stripe = BTreeSet<Row<'static>>;
@@ -104,7 +105,8 @@ impl Default for Table {
             keys: AtomicI64::new(0),
             tombstones: AtomicI64::new(0),
             expiring: AtomicI64::new(0),
-            bytes: AtomicI64::new(0),
+            value_bytes: AtomicI64::new(0),
+            tombstone_bytes: AtomicI64::new(0),
         }
     }
 }
@@ -187,10 +189,9 @@ impl Table {
         }
     }
 
-    /// Returns how many bytes the table would grow by if `entry` were stored for `key`.
-    pub fn growth(&self, key: Key<'_>, entry: &Entry) -> usize {
-        let held = find(&self.stripe(stripe_of(key)), key).map_or(0, Row::size);
-        estimated_size(key, entry).saturating_sub(held)
+    /// Returns the memory that the entry for `key` takes.
+    pub(crate) fn usage_of(&self, key: Key<'_>) -> Usage {
+        find(&self.stripe(stripe_of(key)), key).map_or_else(Usage::default, Row::usage)
     }
 
     /// Visits the rows from `cursor` up to the stripe `end` (exclusive), until `visit` returns false. Returns
@@ -311,7 +312,9 @@ impl Table {
         let probes = (0..=u32::MAX).step_by(u32::MAX as usize / (STRIPES * PROBES) + 1);
         let wanted = probes.filter(|point| wanted(*point));
         let rows = wanted.map(|point| self.stripe(stripe_at(point)).len());
-        rows.sum::<usize>() / PROBES * keys / (keys + tombstones)
+        // The product would overflow a `usize` of 32 bits.
+        let rows = (rows.sum::<usize>() / PROBES) as u64;
+        (rows * keys as u64 / (keys + tombstones) as u64) as usize
     }
 
     /// Returns the number of keys with a value.
@@ -331,17 +334,32 @@ impl Table {
 
     /// Returns the estimated size of the table in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Relaxed).max(0) as usize
+        let usage = self.usage();
+        usage.values + usage.tombstones
+    }
+
+    /// Returns the memory that the values and the tombstones take.
+    pub(crate) fn usage(&self) -> Usage {
+        Usage {
+            values: self.value_bytes.load(Relaxed).max(0) as usize,
+            tombstones: self.tombstone_bytes.load(Relaxed).max(0) as usize,
+        }
+    }
+
+    /// Returns the size of all keys and values if each row takes another `overhead` bytes.
+    pub(crate) fn bytes_with(&self, overhead: usize) -> usize {
+        let rows = self.keys() + self.tombstones();
+        (self.bytes() + rows * overhead).saturating_sub(rows * OVERHEAD)
     }
 
     /// Adds a row to the totals if `sign` is 1, or subtracts it if `sign` is -1.
     fn add(&self, row: &Row<'_>, sign: i64) {
-        self.bytes.fetch_add(sign * row.size() as i64, Relaxed);
-        let count = if row.is_tombstone {
-            &self.tombstones
+        let (count, bytes) = if row.is_tombstone {
+            (&self.tombstones, &self.tombstone_bytes)
         } else {
-            &self.keys
+            (&self.keys, &self.value_bytes)
         };
+        bytes.fetch_add(sign * row.size() as i64, Relaxed);
         count.fetch_add(sign, Relaxed);
         if row.expires_at().is_some() {
             self.expiring.fetch_add(sign, Relaxed);

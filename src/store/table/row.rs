@@ -18,9 +18,26 @@ pub struct Tombstone {
     pub age: u8,
 }
 
-/// Returns the estimated size of an entry in a table, in bytes.
-pub(super) fn estimated_size(key: Key<'_>, entry: &Entry) -> usize {
-    key.bytes.len() + entry.value_len() + OVERHEAD
+/// The estimated memory of some rows, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Usage {
+    /// The memory of the keys that have a value, including their values.
+    pub values: usize,
+    pub tombstones: usize,
+}
+
+impl Usage {
+    /// Returns the memory that an entry takes in a table.
+    pub fn of(key: Key<'_>, entry: &Entry) -> Usage {
+        let bytes = entry.value_len();
+        Usage::of_row(key.bytes.len() + bytes + OVERHEAD, entry.is_tombstone())
+    }
+
+    fn of_row(size: usize, is_tombstone: bool) -> Usage {
+        let tombstones = if is_tombstone { size } else { 0 };
+        let values = size - tombstones;
+        Usage { values, tombstones }
+    }
 }
 
 /// A key and its entry in one allocation, or just a key to search for. Rows are ordered by their keys. Most
@@ -111,6 +128,10 @@ impl<'a> Row<'a> {
     /// Returns true if the write is committed, so that the row may be read.
     pub fn is_finished(&self) -> bool {
         !self.is_unfinished.get()
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        Usage::of_row(self.size(), self.is_tombstone)
     }
 
     /// Returns the estimated size of the row in bytes.

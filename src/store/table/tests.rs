@@ -187,14 +187,13 @@ fn a_copy_resumes_after_a_key_that_is_gone() {
 }
 
 #[test]
-fn the_table_grows_by_the_estimated_growth() {
+fn the_table_takes_the_estimated_memory_of_its_entry() {
     let table = Table::default();
     let key = Key::new(b"key");
     for (version, value) in [(1, "value"), (2, "a longer value"), (3, "short"), (4, "")] {
-        let before = table.bytes();
-        let growth = table.growth(key, &entry(version, value));
+        let usage = Usage::of(key, &entry(version, value));
         table.apply(key, entry(version, value));
-        assert_eq!(growth, table.bytes().saturating_sub(before), "{value}");
+        assert_eq!([table.usage(), table.usage_of(key)], [usage; 2], "{value}");
     }
     assert_eq!(table.bytes(), b"key".len() + OVERHEAD);
 }

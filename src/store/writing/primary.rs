@@ -31,6 +31,7 @@ use crate::store::replication::key_writes::KeyWrites;
 use crate::store::request::{Condition, PendingWrite, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::storage::key_locks::KeyGuard;
+use crate::store::table::Usage;
 use crate::store::versions::Entry;
 use crate::sys::Instant;
 
@@ -48,7 +49,7 @@ struct WriteBatch<'a> {
     /// The cluster time that is used for the batch's versions and conditions, in milliseconds since 1970.
     now: i64,
     /// The estimated size of the table in bytes, including the writes of this batch that are accepted so far.
-    used_bytes: usize,
+    used_bytes: Usage,
 }
 
 /// A locked key, and the requests for that key that are still to be executed.
@@ -114,7 +115,7 @@ impl Primary {
             // later, a node that was paused and replaced in between could resume with versions that are
             // larger than the versions of its successor's writes.
             now: self.view.node.time(),
-            used_bytes: self.storage.table.bytes(),
+            used_bytes: self.storage.table.usage(),
         };
         self.deduplicate(&mut keys, &mut batch);
         let keys = self.begin_writes(primary, keys, &mut batch);
@@ -471,7 +472,7 @@ impl Primary {
 
     /// Checks that this node has room for the writes, and that no other replica is known to have a full disk.
     /// Adds the size of the writes to `used_bytes`.
-    fn check_room(&self, writes: &KeyWrites, used_bytes: &mut usize) -> Result<(), StoreError> {
+    fn check_room(&self, writes: &KeyWrites, used_bytes: &mut Usage) -> Result<(), StoreError> {
         // Deletions are sent to a full disk anyway, because they are how users free space.
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
             let routing = self.view.routing();

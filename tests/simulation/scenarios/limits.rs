@@ -23,7 +23,7 @@ fn assert_refused(result: Result<impl Debug, Error>, words: &str) {
 }
 
 #[test]
-fn a_full_node_refuses_what_needs_room_even_the_deletion_of_a_missing_key() {
+fn a_full_node_refuses_the_values_that_need_room() {
     simulate(1, || {
         Cluster::of(1, "--max-value 1000 --max-memory 20000");
         let client = client(1);
@@ -38,7 +38,7 @@ fn a_full_node_refuses_what_needs_room_even_the_deletion_of_a_missing_key() {
             assert!(result.refused.iter().all(|reason| reason.contains(FULL)));
         }
         assert!((15..25).contains(&stats(1).unwrap().keys.unwrap()));
-        assert_refused(client.delete(&[0; 2000]), FULL);
+        assert!(!client.delete(&[0; 2000]).unwrap());
         client.put(b"old", &[2; 1000]).unwrap();
         assert!(client.delete(b"old").unwrap());
         // There is room now, but not for a late attempt of a write that was refused.
@@ -46,6 +46,30 @@ fn a_full_node_refuses_what_needs_room_even_the_deletion_of_a_missing_key() {
         assert!(attempt(1, [pair(late)])[0].refused.is_some());
         assert_eq!(client.get(late.to_string().as_bytes()).unwrap(), None);
         assert_eq!(attempt(1, [pair(30)])[0].refused, None);
+    });
+}
+
+#[test]
+fn full_memory_is_reported_and_deleting_makes_room_again_and_again() {
+    simulate(1, || {
+        Cluster::of(3, "--max-memory 2000");
+        let client = client(1);
+        let full_nodes = || (1..=3).filter(|host| stats(*host).unwrap().full_memory.is_some());
+        for round in 0..3 {
+            // An empty value takes exactly as much memory as its tombstone.
+            let keys = (0..100).map(|number| [round, number]);
+            let keys = Vec::from_iter(keys.take_while(|key| client.put(key, b"").is_ok()));
+            assert_eq!(keys.len(), 19);
+            sleep(ms(1_000));
+            let full = full_nodes().next().unwrap();
+            assert!(round > 0 || has_logged(full, FULL));
+            for key in keys {
+                assert!(client.delete(&key).unwrap());
+            }
+            sleep(ms(1_000));
+            assert_eq!(full_nodes().count(), 0);
+            assert!(round > 0 || has_logged(full, "has room again"));
+        }
     });
 }
 

@@ -94,6 +94,9 @@ impl StoreStatus {
         if let full @ [_, ..] = &self.full_disks()[..] {
             return format!("disk full at {}: writes are refused", full.join(", "));
         }
+        if let full @ [_, ..] = &self.full_memories()[..] {
+            return format!("memory full at {}: writes are refused", full.join(", "));
+        }
         if let Some((node, fault)) = self
             .nodes
             .iter()
@@ -211,6 +214,7 @@ impl NodeStatus {
             "missing": self.names(|stats| &stats.missing),
             "out_of_reach": self.names(|stats| &stats.silent),
             "full_disk": self.full_disk(),
+            "full_memory": self.full_memory(),
             "fault": self.fault(),
             "stalled_by": self.names(|stats| &stats.stalled_by),
             "certificate_expires_at": self.stat(|stats| stats.certificate_expires_at),
@@ -238,12 +242,12 @@ impl NodeStatus {
         warnings.unwrap_or_default()
     }
 
-    /// Returns notes about a full disk, TLS files, cut links, superseded values and closed connections, one per
+    /// Returns notes about lack of room, TLS files, cut links, superseded values and closed connections, one per
     /// line.
     fn special(&self) -> String {
         let here = &self.location;
         let mut lines = String::new();
-        if let Some(why) = self.full_disk() {
+        for why in self.full_disk().into_iter().chain(self.full_memory()) {
             lines += &format!("{here}: {why}\n");
         }
         for warning in self.tls_warnings() {

@@ -520,6 +520,7 @@ class NodeStats(TBase):
      - stalled_by: The members that are currently holding up this node's writes.
      - certificate_expires_at: When the node's TLS certificate expires, in milliseconds since 1970. It is absent without TLS.
      - tls_warnings: A sentence for each problem with the node's TLS files, such as a certificate that expires soon.
+     - full_memory: If the node has reached its memory limit, the reason with which it refuses writes.
 
     """
 
@@ -547,10 +548,11 @@ class NodeStats(TBase):
         'stalled_by',
         'certificate_expires_at',
         'tls_warnings',
+        'full_memory',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -574,6 +576,7 @@ class NodeStats(TBase):
         self.stalled_by = stalled_by
         self.certificate_expires_at = certificate_expires_at
         self.tls_warnings = tls_warnings
+        self.full_memory = full_memory
 
 
 class HeldCopy(TBase):
@@ -1423,6 +1426,7 @@ NodeStats.thrift_spec = (
     (33, TType.LIST, 'stalled_by', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 33
     (34, TType.I64, 'certificate_expires_at', None, None, ),  # 34
     (35, TType.LIST, 'tls_warnings', (TType.STRING, 'UTF8', False), None, ),  # 35
+    (36, TType.STRING, 'full_memory', 'UTF8', None, ),  # 36
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

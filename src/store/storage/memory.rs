@@ -1,0 +1,189 @@
+//! `MemoryBudget`: decides which writes fit under `--max-memory`, and when the memory counts as full.
+//!
+//! A deletion replaces a value by a tombstone, which must stay for an hour (see `moving::sweeper`). If
+//! tombstones counted like values, deleting small values would free almost nothing. If they did not count at
+//! all, a client that creates and deletes keys could exhaust the host's memory. Tombstones therefore have an
+//! allowance of their own, and only the bytes beyond that allowance count towards the limit.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use log::warn;
+
+use crate::refusal::{RefusalKind, StoreError};
+use crate::store::limits::StoreLimits;
+use crate::store::table::Usage;
+use crate::sys::Instant;
+
+/// The allowance for tombstones is the memory limit divided by this number.
+const ALLOWANCE_DIVISOR: usize = 4;
+
+/// The smallest allowance for tombstones, in bytes.
+const MIN_ALLOWANCE: usize = 64 << 20;
+
+/// The minimum time between two warnings that the memory is full. A node that is close to its limit can become
+/// full again after every deletion.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Applies the memory limit of one node. It is shared between threads.
+#[derive(Default)]
+pub(crate) struct MemoryBudget {
+    limits: StoreLimits,
+    /// The bytes that the last refused write needed, or 0 if a write has been given memory since then.
+    refused: AtomicUsize,
+}
+
+impl MemoryBudget {
+    pub fn new(limits: StoreLimits) -> MemoryBudget {
+        let refused = AtomicUsize::new(0);
+        MemoryBudget { limits, refused }
+    }
+
+    /// Returns the limit in bytes, or `None` if there is no limit.
+    pub fn limit(&self) -> Option<usize> {
+        (self.limits.memory != usize::MAX).then_some(self.limits.memory)
+    }
+
+    /// Returns how many bytes of `usage` count towards the limit.
+    pub fn counted(&self, usage: Usage) -> usize {
+        usage.values + self.beyond_allowance(usage.tombstones)
+    }
+
+    /// Checks that an entry of the size `new` may replace an entry of the size `old` while `usage` is taken, and
+    /// adds the growth to `usage`. The deletion of a value is always accepted.
+    ///
+    /// # Errors
+    /// Fails if the write would raise the counted bytes above the limit.
+    pub fn admit(&self, usage: &mut Usage, old: Usage, new: Usage) -> Result<(), StoreError> {
+        let tombstones = (usage.tombstones + new.tombstones).saturating_sub(old.tombstones);
+        let before = old.values + self.beyond_allowance(usage.tombstones);
+        let after = new.values + self.beyond_allowance(tombstones);
+        let growth = after.saturating_sub(before);
+        if let Err(refusal) = self.check(growth, *usage) {
+            // A write that is huge compared with the limit must not make a mostly empty node report that it is
+            // full.
+            self.refused
+                .store(growth.min(self.limits.memory / 2), Relaxed);
+            return Err(refusal);
+        }
+        if growth > 0 {
+            self.refused.store(0, Relaxed);
+        }
+        // Memory that the write frees is not subtracted, because the write may still be rolled back.
+        usage.values += new.values.saturating_sub(old.values);
+        usage.tombstones = usage.tombstones.max(tombstones);
+        Ok(())
+    }
+
+    /// Returns the refusal that writes receive if the memory is full, or else `None`.
+    ///
+    /// Writes stop short of the limit, so the memory also counts as full while the last refused write would
+    /// still not fit.
+    pub fn full(&self, usage: Usage) -> Option<StoreError> {
+        self.check(self.refused.load(Relaxed).max(1), usage).err()
+    }
+
+    fn check(&self, growth: usize, usage: Usage) -> Result<(), StoreError> {
+        let Err(refusal) = self.limits.check_memory(growth, self.counted(usage)) else {
+            return Ok(());
+        };
+        match self.beyond_allowance(usage.tombstones) {
+            0 => Err(refusal),
+            bytes => Err(RefusalKind::OutOfSpace.because(format!(
+                "{}; the tombstones of deleted keys take {bytes} of these bytes, and each is dropped an \
+                 hour after its deletion",
+                refusal.reason()
+            ))),
+        }
+    }
+
+    fn beyond_allowance(&self, tombstones: usize) -> usize {
+        let allowance = (self.limits.memory / ALLOWANCE_DIVISOR).max(MIN_ALLOWANCE);
+        tombstones.saturating_sub(allowance)
+    }
+}
+
+/// Logs when the memory becomes full and when it has room again.
+#[derive(Default)]
+pub(crate) struct MemoryLog {
+    /// True if the last line said that the memory is full.
+    says_full: bool,
+    warned_at: Option<Instant>,
+}
+
+impl MemoryLog {
+    /// Logs a line if `full`, the result of [`MemoryBudget::full`], contradicts the last line.
+    pub fn update(&mut self, full: Option<StoreError>) {
+        let may_warn = |at: Instant| at.elapsed() >= WARNING_INTERVAL;
+        match full {
+            Some(refusal) if !self.says_full && self.warned_at.is_none_or(may_warn) => {
+                warn!("refusing writes, because {}", refusal.reason());
+                (self.says_full, self.warned_at) = (true, Some(Instant::now()));
+            }
+            None if self.says_full => {
+                warn!("the memory for keys and values has room again, so writes are accepted");
+                self.says_full = false;
+            }
+            _ => (),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOTHING: Usage = usage(0, 0);
+
+    const fn usage(values: usize, tombstones: usize) -> Usage {
+        Usage { values, tombstones }
+    }
+
+    fn budget(memory: usize) -> MemoryBudget {
+        MemoryBudget::new(StoreLimits {
+            memory,
+            ..StoreLimits::default()
+        })
+    }
+
+    #[test]
+    fn creating_and_deleting_keys_stops_at_the_limit_plus_the_allowance() {
+        const ROW: usize = 1 << 20;
+        for (limit, bound) in [(2 * ROW, 66 * ROW), (400 * ROW, 500 * ROW)] {
+            let (budget, mut held) = (budget(limit), NOTHING);
+            let admit = |mut held, old, new| budget.admit(&mut held, old, new);
+            while admit(held, NOTHING, usage(ROW, 0)).is_ok() {
+                held.values = ROW;
+                admit(held, usage(ROW, 0), usage(0, ROW)).unwrap();
+                held = usage(0, held.tombstones + ROW);
+                assert!(held.tombstones <= bound);
+            }
+            assert_eq!(held.tombstones, bound);
+            assert!(admit(held, NOTHING, usage(0, ROW)).is_err());
+            assert!(budget.full(held).unwrap().reason().contains("tombstones"));
+            // A deleted key can be written again, because its tombstone goes.
+            admit(held, usage(0, ROW), usage(ROW, 0)).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_value_can_be_deleted_however_far_the_limit_is_exceeded() {
+        let mut held = usage(5_000, 2 * MIN_ALLOWANCE);
+        let deleted = budget(1_000).admit(&mut held, usage(100, 0), usage(0, 100));
+        assert!(deleted.is_ok());
+    }
+
+    #[test]
+    fn the_memory_is_full_while_the_last_refused_write_would_not_fit() {
+        let budget = budget(1_000);
+        let is_full = |values| budget.full(usage(values, 0)).is_some();
+        let admit = |held, new| budget.admit(&mut usage(held, 0), NOTHING, usage(new, 0));
+        assert!(!is_full(999) && is_full(1_000));
+        assert!(admit(800, 300).is_err());
+        assert!(is_full(800) && !is_full(700));
+        assert!(admit(800, 100).is_ok());
+        assert!(!is_full(900));
+        assert!(admit(100, 5_000).is_err());
+        assert!(!is_full(100));
+    }
+}
