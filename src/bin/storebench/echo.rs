@@ -36,7 +36,7 @@ pub fn serve() -> io::Result<()> {
 /// Serves one connection. The client first sends the size of its requests and the size of the replies.
 fn answer(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let mut sizes = [[0; 8]; 2];
+    let mut sizes = [[0; size_of::<usize>()]; 2];
     stream.read_exact(sizes.as_flattened_mut())?;
     let [mut request, reply] = sizes.map(|size| vec![0; usize::from_be_bytes(size)]);
     loop {
