@@ -125,7 +125,9 @@ impl Node {
             kind: Some(EventKind::NOTICE),
             location: Some(member.into()),
             text: Some(text),
-            ..Event::default()
+            sequence: None,
+            tags: None,
+            moved: None,
         });
     }
 }

@@ -27,7 +27,7 @@ pub(in crate::node) struct HealthNews {
 impl HealthNews {
     pub fn of(gossip: &locator::Gossip) -> HealthNews {
         let fault_of = |record: &locator::Member| {
-            let fault = printable_fault(record.fault.as_deref()?);
+            let fault = printable_fault(record.fault.as_deref().filter(|fault| !fault.is_empty())?);
             let location = record.location.as_ref()?.try_into().ok()?;
             Some((location, record.generation?, fault))
         };

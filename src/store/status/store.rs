@@ -292,7 +292,8 @@ impl NodeStatus {
 
     /// Returns the fault of a node that stays in service because the cluster needs it.
     fn fault(&self) -> Option<String> {
-        self.stats.as_ref()?.fault.as_deref().map(printable)
+        let fault = self.stats.as_ref()?.fault.as_deref();
+        fault.filter(|fault| !fault.is_empty()).map(printable)
     }
 
     /// Returns true if the node serves clients without a problem, and has finished its last rebalance.
