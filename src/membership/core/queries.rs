@@ -124,7 +124,12 @@ impl Membership {
     /// is out of service, and while other members reach it although none of its own calls is answered.
     pub(super) fn is_unfit_to_judge(&self) -> bool {
         let is_one_way = self.last_answer.as_ref().is_some_and(|(_, answered_at)| {
-            self.contacts.values().any(|contact| {
+            // A contact without a digest is a legacy node's answer to this node, and not a call.
+            let mut calls = self
+                .contacts
+                .values()
+                .filter(|contact| contact.digest.is_some());
+            calls.any(|contact| {
                 let is_recent = self.now.monotonic < contact.at + ONE_WAY_TIME;
                 is_recent && contact.at > *answered_at + ONE_WAY_TIME
             })

@@ -71,6 +71,7 @@ impl OwnHealth {
 }
 
 /// What the examiners say about a member that is out of service.
+#[derive(PartialEq, Eq)]
 enum Condition {
     Healthy,
     /// The member is still faulty, but the cluster has lost other members and is worse off without it.
@@ -171,7 +172,8 @@ impl Node {
     /// Has this node examined until it may return, and returns the reason why it may. Returns `None` if the
     /// node shuts down first.
     fn wait_until_fit(&self, probation: Duration) -> Option<&'static str> {
-        let (mut healthy_since, mut isolations) = (None, self.isolations());
+        let (mut healthy_since, mut was_unfit) = (None, false);
+        let mut isolations = self.isolations();
         while !self.endpoint().shutdown().wait_for(EXAMINATION_PAUSE) {
             if self.read(|membership| {
                 membership.size() == 0 && membership.out_of_reach().next().is_none()
@@ -179,19 +181,20 @@ impl Node {
                 return Some("all other members have left");
             }
             let polled_at = Instant::now();
-            let tally = self.poll_examiners(self.location(), None);
+            let condition = Condition::of(&self.poll_examiners(self.location(), None));
             // A node that hangs from time to time only asks for examinations while it runs, and may pass them all.
-            let had_contact = self.has_contact() && self.isolations() == isolations;
+            let has_lost_contact = !self.has_contact() || self.isolations() != isolations;
             isolations = self.isolations();
-            match Condition::of(&tally) {
-                Condition::Healthy if had_contact => {
-                    if healthy_since.get_or_insert(polled_at).elapsed() >= probation {
-                        return Some("it has passed its probation");
-                    }
-                }
-                Condition::Needed => return Some("the cluster needs it"),
-                Condition::Healthy | Condition::Unfit => healthy_since = None,
+            // A single bad result may be noise. If it restarted the probation, a long one would never end.
+            let is_unfit = condition == Condition::Unfit;
+            if condition == Condition::Needed {
+                return Some("the cluster needs it");
+            } else if has_lost_contact || (is_unfit && was_unfit) {
+                healthy_since = None;
+            } else if !is_unfit && healthy_since.get_or_insert(polled_at).elapsed() >= probation {
+                return Some("it has passed its probation");
             }
+            was_unfit = is_unfit;
         }
         None
     }

@@ -18,8 +18,8 @@ const MAX_REVIEWS: usize = 4;
 /// The pause between two reviews of the same member by one node.
 const REVIEW_PAUSE: Duration = Duration::from_secs(1);
 
-/// A fault must persist through this many rounds of examinations, so that a brief stall removes nobody.
-const ROUNDS: usize = 2;
+/// A fault must persist through this many examinations in a row, so that a brief stall removes nobody.
+const EXAMINATIONS: usize = 3;
 
 /// The pause between the two probes with which a review begins. The first probe makes the member sync its
 /// disk, and the second probe shows how that is going.
@@ -135,7 +135,8 @@ impl Node {
             return;
         }
         let mut tally = Tally::default();
-        for _ in 0..ROUNDS {
+        // The accuser of another member has already made one examination by itself.
+        for _ in usize::from(!is_own)..EXAMINATIONS {
             if !self.wait_for_return(member) {
                 return;
             }
