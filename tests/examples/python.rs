@@ -243,6 +243,11 @@ fn the_package_goes_on_or_tells_why_when_nodes_fail() {
 }
 
 #[test]
+fn the_package_works_behind_forwarded_ports_and_slow_links() {
+    package_passes("test_links");
+}
+
+#[test]
 fn the_errors_of_the_package_say_whether_a_write_may_have_taken_effect() {
     package_passes("test_errors");
 }

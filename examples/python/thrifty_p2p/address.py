@@ -76,6 +76,22 @@ def resolve(host: str) -> list[str]:
     return sorted((str(at[0]) for *_, at in found), key=_is_ipv6)
 
 
+def all_peers(given: Iterable[str]) -> list[str]:
+    """Returns the peers that `given` stands for. A host name with several addresses stands for each of them.
+
+    Such a name also stays in the list, after its addresses, because it may have other addresses later.
+    """
+    peers = []
+    for peer in given:
+        host, port = split(peer)
+        addresses = set(found := resolve(host))
+        # One address of each family, as `localhost` has, is a single host. Connecting to the name tries both.
+        if len(addresses) > len(set(map(family_of, addresses))):
+            peers += [f"{address}:{port}" for address in found]
+        peers.append(peer)
+    return list(dict.fromkeys(peers))
+
+
 def is_local(name: str) -> bool:
     """Returns true if the node's address belongs to this host. The check does not send any packets."""
     address, port = split(name)

@@ -46,6 +46,7 @@ class CallFailed(Exception):
     def __init__(self, reason: str, is_final: bool = False) -> None:
         super().__init__(reason)
         self.is_final = is_final
+        self.was_connected = True  # false if no connection could be opened
 
     @staticmethod
     def of(node: str, cause: Exception) -> CallFailed:

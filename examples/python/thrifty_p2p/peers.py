@@ -12,10 +12,10 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TypeVar
 
-from .address import FIRST_PORT
+from .address import FIRST_PORT, all_peers, location_of
 from .connection import FAILURES, CallFailed, Connection, ShouldLeave, now
 from .errors import Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
@@ -26,6 +26,7 @@ QUESTION_TIMEOUT = 2.0  # seconds, for calls that a node answers without calling
 PROBE_TIMEOUT = 0.5
 PAUSE = 0.05  # the average pause before a retry
 FAILURE_PAUSE = 1.0  # how long a node is avoided after it failed
+RELAY_TIME = 30.0  # how long calls go through one node before the members' own addresses are tried again
 MAX_IDLE = 60.0  # a connection that was idle for longer is dropped, as a firewall may have forgotten it
 MAX_KEPT = 64  # the most idle connections that are kept for one node
 PROBED = range(FIRST_PORT, FIRST_PORT + 10)
@@ -70,7 +71,9 @@ class Peers:
         self._service, self._tls = service, tls
         self._contexts = Renewing(tls) if isinstance(tls, Tls) else tls
         self.seeds = seeds or [find_peer(self._context, lambda types: service in types)]
-        self._names = self.seeds  # once known: the node that answered last, then all members
+        self._given = all_peers(self.seeds)
+        self._relay_until = 0.0
+        self._names = self._given  # once known: the node that answered last, then all members
         self._network = ""  # the cluster's id, once a node has reported it
         self._failed_at: dict[str, float] = {}
         self._idle: dict[str, deque[Connection]] = {}  # connections that no call uses
@@ -92,10 +95,32 @@ class Peers:
     def has_failed(self, name: str) -> bool:
         return name in self._failed_at and now() < self._failed_at.get(name, 0.0) + FAILURE_PAUSE
 
+    @property
+    def contact(self) -> str:
+        """The node that reported the members last. It may be a forwarded port instead of a member's name."""
+        return self._names[0]
+
+    def is_relayed(self) -> bool:
+        """Returns true if calls must go to `contact`, because the members' own addresses are of no use."""
+        return now() < self._relay_until
+
+    def start_relaying(self) -> None:
+        self._relay_until = now() + RELAY_TIME
+
+    def relay_if_hidden(self, name: str, deadline: float) -> None:
+        """Starts to relay if `contact` reaches the member `name`, to which this host cannot connect."""
+        contact, timeout = self.contact, min(QUESTION_TIMEOUT, deadline - now())
+        if contact == name or self.has_failed(contact) or timeout < PROBE_TIMEOUT:
+            return
+        with suppress(CallFailed):
+            if self.call(contact, lambda node: node.stub.ping_req(location_of(name)), timeout):
+                self.start_relaying()
+
     def in_order(self, others: Iterable[str] = ()) -> list[str]:
         """Returns the known nodes and `others`, with the most recently failed node last."""
         names = dict.fromkeys([*self._names, *others])
-        return sorted(names, key=lambda name: self._failed_at.get(name, 0.0))
+        first = self.contact if self.is_relayed() and not self.has_failed(self.contact) else None
+        return sorted(names, key=lambda name: (name != first, self._failed_at.get(name, 0.0)))
 
     def call(self, name: str, body: Callable[[Connection], T], timeout: float, may_leave: bool = True) -> T:
         """Makes one attempt at a node. Raises `CallFailed` or `Refused`.
@@ -103,6 +128,7 @@ class Peers:
         If `may_leave` is true, the attempt ends early when the node stops serving and another node serves.
         """
         should_leave = self._should_leave if may_leave else None
+        connection = None
         try:
             connection = self._take(name, max(timeout, PAUSE), should_leave)
             try:
@@ -118,7 +144,9 @@ class Peers:
             self._idle.pop(name, None)
             if isinstance(e, CallFailed):
                 raise
-            raise CallFailed.of(name, e) from e
+            failure = CallFailed.of(name, e)
+            failure.was_connected = connection is not None
+            raise failure from e
         if connection.is_reusable:
             connection.used_at = now()
             self._idle.setdefault(name, deque(maxlen=MAX_KEPT)).append(connection)
@@ -139,7 +167,7 @@ class Peers:
         return connection
 
     def _should_leave(self, name: str, waited: float, deadline: float) -> bool:
-        others = [other for other in dict.fromkeys([*self._names, *self.seeds]) if other != name]
+        others = [other for other in dict.fromkeys([*self._names, *self._given]) if other != name]
         return self._liveness.should_leave(name, others, self._serves, waited, deadline)
 
     def _serves(self, name: str, timeout: float) -> bool:
@@ -198,13 +226,14 @@ class Peers:
             return answer
 
         try:
-            network, members, result = self.ask(of_this_network, deadline, others=self.seeds)
+            network, members, result = self.ask(of_this_network, deadline, others=self._given)
         except Unavailable:
-            if not foreign or now() > deadline:
+            # Behind a forwarded port, the members' addresses never led to our cluster.
+            if not foreign or now() > deadline or self.is_relayed():
                 raise
             network, members, result = foreign[-1]
         self._network, self._names = network or self._network, members
-        for gone in {*self._idle.copy(), *self._failed_at.copy()}.difference(members, self.seeds):
+        for gone in {*self._idle.copy(), *self._failed_at.copy()}.difference(members, self._given):
             self._idle.pop(gone, None)
             self._failed_at.pop(gone, None)
         return result

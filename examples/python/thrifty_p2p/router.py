@@ -3,6 +3,9 @@
 If a primary hangs or does not serve, the router calls another node, which forwards the call. That node then
 has a call waiting for the primary, which makes the cluster detect a failure sooner. A write carries the same
 id in all its attempts, so it takes effect only once however often it is sent.
+
+Behind a forwarded port or a load balancer, the client reaches its peer but not the addresses that the members
+advertise. The router then *relays*: it sends every call to the node that answers, which forwards the call.
 """
 
 from __future__ import annotations
@@ -17,11 +20,12 @@ from .address import name_of
 from .connection import CallFailed, Connection, now
 from .errors import Error, RefusalKind, Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
-from .peers import Peers, pause
+from .peers import QUESTION_TIMEOUT, RELAY_TIME, Peers, pause
 from .ring import Ring
 
 ATTEMPT_TIMEOUT = 5.0  # seconds; longer than the cluster needs to detect a node that hangs
 DETECTION = 4.0  # that detection with a margin; a node that forwards a call may not answer sooner
+UPLOAD_SPEED = 64 * 1024  # bytes per second; an attempt gets extra time to send its bytes at this speed
 TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
 
 T = TypeVar("T")
@@ -33,6 +37,7 @@ class Topology(NamedTuple):
     ring: Ring
     read_ring: Ring  # during a rebalance, a key is read at its previous primary
     readers: set[str]  # the nodes of `read_ring` whose processes are still members
+    network: str = ""  # the cluster's service type and id
 
     def primary(self, key: bytes, reads: bool) -> str | None:
         if reads and self.readers and (reader := self.read_ring.owner(key)) in self.readers:
@@ -47,6 +52,7 @@ class Router:
         self._peers, self._timeout = peers, timeout
         self._topology = Topology(Ring([]), Ring([]), set())
         self._stale_at = 0.0
+        self._check_at = 0.0  # when to check next that the members' addresses lead to the right cluster
 
     def __reduce__(self) -> tuple[object, ...]:
         return Router, (self._peers, self._timeout)
@@ -59,7 +65,7 @@ class Router:
                 return [node.stub.fetch(keys[indexes[0]])]
             return list(node.stub.fetch_many([keys[index] for index in indexes]))
 
-        return self._until_done(keys, True, attempt)
+        return self._until_done(keys, True, attempt, sum(map(len, keys)))
 
     def write(self, writes: list[ttypes.Write]) -> list[ttypes.WriteResult]:
         """Executes these writes, which must have distinct keys and fit into one message."""
@@ -86,8 +92,9 @@ class Router:
             in_doubt.difference_update(index for index, result in zip(indexes, results) if result is not None)
             return results
 
+        size = sum(map(size_of, writes))
         try:
-            results = self._until_done([write.key for write in writes], False, attempt)
+            results = self._until_done([write.key for write in writes], False, attempt, size)
         except Refused as e:
             if in_doubt:
                 # The node refused this attempt, but an earlier one got no answer.
@@ -101,15 +108,20 @@ class Router:
         return results
 
     def _until_done(
-        self, keys: list[bytes], reads: bool, attempt: Callable[[list[int], Connection], list[T | None]]
+        self,
+        keys: list[bytes],
+        reads: bool,
+        attempt: Callable[[list[int], Connection], list[T | None]],
+        size: int,
     ) -> list[T]:
         """Calls `attempt` with the indexes of the keys that have no result yet, until every key has one.
 
-        An attempt may return fewer results than it was given keys.
+        An attempt may return fewer results than it was given keys. `size` is the number of bytes to send.
         """
         deadline, reason = now() + self._timeout, "no node completed the call"
         results: dict[int, T] = {}
         patience = min(ATTEMPT_TIMEOUT, max(self._timeout / 2, DETECTION))  # leaves time for another node
+        patience += size / UPLOAD_SPEED
         while now() < deadline:
             left = [index for index in range(len(keys)) if index not in results]
             for name, indexes in self._by_node(keys, left, reads, deadline).items():
@@ -120,6 +132,8 @@ class Router:
                     replies = self._peers.call(name, call, min(patience, deadline - now()))
                 except CallFailed as e:
                     replies, reason, self._stale_at = [], str(e), 0.0
+                    if not e.was_connected:
+                        self._peers.relay_if_hidden(name, deadline)
                 for index, reply in zip(indexes, replies):
                     if reply is not None:
                         results[index] = reply
@@ -137,6 +151,9 @@ class Router:
         if now() >= self._stale_at:
             self._stale_at = now() + TOPOLOGY_AGE  # meanwhile, other threads use the old topology
             self._topology = self._peers.learn(self._ask_for_topology, deadline)
+        self._check_addresses(deadline)
+        if self._peers.is_relayed():
+            return {self._peers.contact: indexes}
         groups: dict[str, list[int]] = {}
         for index in indexes:
             name = self._topology.primary(keys[index], reads)
@@ -145,6 +162,27 @@ class Router:
             groups.setdefault(name, []).append(index)
         return groups
 
+    def _check_addresses(self, deadline: float) -> None:
+        """Starts to relay if the peer may be a forwarded port, and a member's address does not lead to it.
+
+        That address could even lead to another cluster on this side of the port, which must get no call.
+        """
+        peers, members = self._peers, self._topology.ring.nodes
+        if now() < self._check_at or not members or peers.is_relayed():
+            return
+        if peers.contact in members:
+            self._check_at = now() + TOPOLOGY_AGE
+            return
+        member, timeout = min(members), min(QUESTION_TIMEOUT, (deadline - now()) / 2)
+        try:
+            if peers.call(member, _topology_of, timeout).network != self._topology.network:
+                peers.start_relaying()
+        except CallFailed as e:
+            if not e.was_connected:
+                peers.relay_if_hidden(member, deadline)
+        # After a time of relaying, the check must come before the first direct call.
+        self._check_at = 0.0 if peers.is_relayed() else now() + RELAY_TIME
+
     def _ask_for_topology(self, node: Connection) -> tuple[str, Iterable[str], Topology]:
         reply, known = _topology_of(node), self._topology
         members = {name_of(member.location): member.generation for member in reply.members}
@@ -152,7 +190,12 @@ class Router:
             return reply.network, members, Topology(Ring([]), Ring([]), set())
         before = {name_of(member.location): member.generation for member in reply.read_members}
         readers = {name for name, _ in before.items() & members.items()}
-        return reply.network, members, Topology(known.ring.of(members), known.read_ring.of(before), readers)
+        ring, read_ring = known.ring.of(members), known.read_ring.of(before)
+        return reply.network, members, Topology(ring, read_ring, readers, reply.network)
+
+
+def size_of(write: ttypes.Write) -> int:
+    return len(write.key) + len(write.value or b"")
 
 
 def _error_of(key: bytes, result: ttypes.WriteResult) -> Error:

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Generic, Literal, TypeVar, cast, overload
 
 from . import status
-from .connection import MAX_VALUE
+from .connection import MAX_VALUE, now
 from .errors import Conflict
 from .gen.diststore.ttypes import Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
 from .network import MAX_TIMEOUT, Network
 from .peers import STORE
-from .router import Router, at_serving_node
+from .router import Router, at_serving_node, size_of
 from .status import Status
 from .tls import Tls
 
@@ -25,6 +25,9 @@ MAX_KEY = 65_531
 MAX_PAGE = 65_536  # the maximum number of keys in a page
 MAX_BATCH_KEYS = 512  # a batch has one timeout, and a busy node must be able to replicate it within a second
 MAX_BATCH_BYTES = 1024 * 1024  # a single pair that is larger than this is sent in its own batch
+MIN_BATCH_BYTES = 16 * 1024
+FIRST_BATCH_BYTES = 128 * 1024  # later batches of writes are sized by the speed of the previous batch
+BATCH_TIME = 0.2  # the share of the timeout that a batch of writes should take
 ITEMS = 256  # how many values `items` fetches at a time
 MAX_TTL = 1e15  # in seconds; the same duration in milliseconds must fit into 64 bits
 PAGE_WAIT = 10.0  # how many seconds a node may spend collecting a page of keys from the other nodes
@@ -244,10 +247,19 @@ class Store(Network, Generic[V]):
 
     def _write_many(self, writes: Iterable[Write]) -> int:
         existed = 0
-        for batch in _batches(writes, lambda write: len(write.key) + len(write.value or b"")):
+        max_bytes = FIRST_BATCH_BYTES
+
+        def current_limit() -> int:
+            return max_bytes
+
+        for batch in _batches(writes, size_of, max_bytes=current_limit):
             # Send only the last write of each key. A retry of an earlier write could otherwise overwrite it.
             last = {write.key: write for write in batch}
+            began = now()
             existed += sum(result.existed for result in self._router.write(list(last.values())))
+            # A write expires if it arrives after the timeout, so a slow link needs small batches.
+            speed = sum(map(size_of, last.values())) / max(now() - began, 0.001)
+            max_bytes = min(max(int(speed * self._timeout * BATCH_TIME), MIN_BATCH_BYTES), MAX_BATCH_BYTES)
         return existed
 
 
@@ -284,14 +296,19 @@ def _millis(ttl: float | timedelta | None) -> int | None:
     return math.ceil(seconds * 1000)
 
 
-def _batches(items: Iterable[T], size: Callable[[T], int], most: int = MAX_BATCH_KEYS) -> Iterator[list[T]]:
-    """Groups the items into lists that each fit into one message."""
+def _batches(
+    items: Iterable[T],
+    size: Callable[[T], int],
+    most: int = MAX_BATCH_KEYS,
+    max_bytes: Callable[[], int] = lambda: MAX_BATCH_BYTES,
+) -> Iterator[list[T]]:
+    """Groups the items into lists that each fit into one message. `max_bytes` is called for each list."""
     batch: list[T] = []
-    total = 0
+    total, limit = 0, max_bytes()
     for item in items:
-        if batch and (len(batch) == most or total + size(item) > MAX_BATCH_BYTES):
+        if batch and (len(batch) == most or total + size(item) > limit):
             yield batch
-            batch, total = [], 0
+            batch, total, limit = [], 0, max_bytes()
         batch.append(item)
         total += size(item)
     if batch:
