@@ -43,7 +43,9 @@ pub struct LimitOptions {
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     idle_timeout: u64,
 
-    /// Close a connection if receiving one request or sending one reply takes longer than this
+    /// Close a connection if receiving one request or sending one reply stalls for this long
+    ///
+    /// A transfer stalls when it falls behind 8 KiB a second.
     #[arg(long, value_name = "SECONDS", default_value_t = ServerLimits::default().message_timeout.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     message_timeout: u64,

@@ -16,6 +16,7 @@ use crate::locator::{LocatorSyncClient, TLocatorSyncClient};
 use crate::retry::until_resolved;
 use crate::rpc::message::client_protocols;
 use crate::rpc::stream::Stream;
+use crate::rpc::timed::TimeLimit;
 use crate::rpc::tls::identity::Identity;
 use crate::rpc::watch::Watcher;
 use crate::sys::{Instant, Mutex, MutexGuard, TcpStream};
@@ -86,6 +87,7 @@ pub struct Dialer {
     /// Shared between the node, which adds and removes detours, and the pools, which use them.
     detours: Arc<Mutex<Detours>>,
     watcher: Option<Watcher>,
+    limit: TimeLimit,
 }
 
 /// Maps each peer that this node cannot reach directly to a member that can reach it. Pools open new
@@ -98,6 +100,14 @@ impl Dialer {
         Dialer {
             identity,
             ..Dialer::default()
+        }
+    }
+
+    /// Returns a dialer whose messages may take longer than the reply timeout as long as they make progress.
+    pub(crate) fn for_slow_links(&self) -> Dialer {
+        Dialer {
+            limit: TimeLimit::Stall,
+            ..self.clone()
         }
     }
 
@@ -210,6 +220,7 @@ impl Dialer {
     fn open_plain(&self, timeouts: Timeouts, location: &Location) -> Result<Stream, Error> {
         let started = Instant::now();
         let mut stream = Stream::new(Arc::new(connect(timeouts, location)?), None);
+        stream.limit = self.limit;
         if let Some(watcher) = &self.watcher {
             let watch = watcher.watch(&stream.tcp, location, started.elapsed(), timeouts.reply);
             stream.watch = Some(watch.map_err(|e| Error::of_connect(location, e))?);

@@ -25,8 +25,8 @@ pub struct ServerLimits {
     pub first_call_timeout: Duration,
     /// How long a TLS handshake may take.
     pub handshake_timeout: Duration,
-    /// How long a message may take to arrive once it has started, and how long the peer may take to
-    /// read a reply. Idle timeouts are also checked at this interval.
+    /// How long a message may stall once it has started to arrive, and how long the peer may stall while
+    /// it reads a reply. A transfer stalls when it falls behind 8 KiB a second. Idle timeouts are also checked at this interval.
     pub message_timeout: Duration,
     /// The largest incoming message, in bytes.
     pub max_message: usize,

@@ -62,8 +62,9 @@ pub(super) fn client_protocols(stream: Stream, message_timeout: Duration) -> (In
 }
 
 /// Creates the input and output for a stream. An incoming message may have up to `max_message` bytes,
-/// and its lists up to `max_list` elements. A whole message may take `message_timeout` in either
-/// direction, and the stream's own timeouts limit each single read and write.
+/// and its lists up to `max_list` elements. A message may take `message_timeout` in either
+/// direction, as measured by the stream's time limit. The stream's own timeouts limit each single read
+/// and write.
 pub(super) fn protocols(
     stream: Stream,
     message_timeout: Duration,
@@ -79,6 +80,7 @@ pub(super) fn protocols(
         is_server: false,
         deadline: None,
         bytes_read: 0,
+        bytes_credited: 0,
         reads: 0,
         failure: None,
     };
@@ -111,6 +113,8 @@ pub struct MessageReader {
     deadline: Option<Instant>,
     /// Bytes read of the current message.
     bytes_read: usize,
+    /// The bytes of the current message for which the deadline has already been postponed.
+    bytes_credited: usize,
     /// Reads of the current message.
     reads: usize,
     /// Why the current message could not be read to its end. Kept because generated code may
@@ -121,6 +125,7 @@ pub struct MessageReader {
 impl MessageReader {
     fn reset(&mut self) {
         (self.deadline, self.bytes_read, self.reads) = (None, 0, 0);
+        self.bytes_credited = 0;
     }
 
     /// Waits for the first bytes of a message, for `idle_timeout` at most. False if the peer has
@@ -214,7 +219,13 @@ impl MessageReader {
         if self.sent.swap(false, Relaxed) {
             self.reset();
         }
-        let deadline = *self.deadline.get_or_insert(now + self.message_timeout);
+        let (stream, timeout) = (self.reader.get_ref(), self.message_timeout);
+        let progress = self.bytes_read - self.bytes_credited;
+        let deadline = match self.deadline {
+            Some(deadline) => stream.limit.postpone(deadline, progress, timeout),
+            None => now + timeout + stream.reply_allowance(),
+        };
+        (self.deadline, self.bytes_credited) = (Some(deadline), self.bytes_read);
         if now < deadline {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::rpc::timed::{Timed, name_timeout};
+use crate::rpc::timed::{TimeLimit, Timed, name_timeout};
 use crate::rpc::tls::stream::TlsStream;
 use crate::rpc::watch::Watch;
 use crate::sys::{TcpStream, send_now};
@@ -19,13 +19,26 @@ pub(crate) struct Stream {
     pub tls: Option<Arc<TlsStream>>,
     /// Ends a blocked read or write early, if the connection is watched.
     pub watch: Option<Arc<Watch>>,
+    /// What the timeout of each message measures.
+    pub limit: TimeLimit,
 }
 
 impl Stream {
-    /// Creates a stream that is not watched.
+    /// Creates a stream that is not watched, and whose messages time out only if they stall.
     pub(crate) fn new(tcp: Arc<TcpStream>, tls: Option<Arc<TlsStream>>) -> Stream {
-        let watch = None;
-        Stream { tcp, tls, watch }
+        Stream {
+            tcp,
+            tls,
+            watch: None,
+            limit: TimeLimit::Stall,
+        }
+    }
+
+    /// Returns how much longer than usual the reply to the last message may take.
+    pub(super) fn reply_allowance(&self) -> Duration {
+        self.watch
+            .as_deref()
+            .map_or(Duration::ZERO, Watch::allowance)
     }
 
     /// Returns true if the peer is on this host, which means that it connected over loopback or from
@@ -39,13 +52,18 @@ impl Stream {
 
     /// Writes all of `bytes` within `timeout` in total.
     pub(crate) fn write_all(&self, bytes: &[u8], timeout: Duration) -> io::Result<()> {
+        if let Some(watch) = &self.watch {
+            watch.record_request(bytes.len());
+        }
         match &self.tls {
             None => match &bytes[send_now(&self.tcp, bytes)?..] {
                 // The kernel accepts most messages at once, and this path avoids reading the clock.
                 [] => Ok(()),
-                rest => Timed::watched(&self.tcp, timeout, self.watch.as_deref()).write_all(rest),
+                rest => Timed::watched(&self.tcp, timeout, self.watch.as_deref())
+                    .with_limit(self.limit)
+                    .write_all(rest),
             },
-            Some(tls) => tls.write_all(bytes, timeout),
+            Some(tls) => tls.write_all(bytes, timeout, self.limit),
         }
     }
 }
@@ -57,7 +75,7 @@ impl Read for Stream {
             (Some(tls), _) => tls.read(buffer),
             (None, None) => (&*self.tcp).read(buffer).map_err(name_timeout),
             (None, Some(watch)) => {
-                Timed::watched(&self.tcp, watch.timeout, Some(watch)).read(buffer)
+                Timed::watched(&self.tcp, watch.read_timeout(), Some(watch)).read(buffer)
             }
         }
     }

@@ -10,12 +10,43 @@ use crate::sys::{Instant, TcpStream};
 /// The most bytes that [`linger`] reads. This is more than the largest message.
 const MAX_LINGER: u64 = 20 * 1024 * 1024;
 
+/// The lowest speed, in bytes per second, that counts as progress. Without such a floor, a peer could keep a
+/// message open for years by sending one byte at a time.
+const MIN_SPEED: u32 = 8 * 1024;
+
+/// What the timeout of a message measures.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum TimeLimit {
+    /// The time for the whole message. The protocols between nodes rely on calls that end this soon.
+    #[default]
+    Total,
+    /// The time by which the message has fallen behind [`MIN_SPEED`]. Any message can then cross a slow link.
+    Stall,
+}
+
+impl TimeLimit {
+    /// Returns the deadline of a message after `bytes` more of it have been transferred.
+    pub(super) fn postpone(self, deadline: Instant, bytes: usize, timeout: Duration) -> Instant {
+        if self == TimeLimit::Total {
+            return deadline;
+        }
+        let earned = Duration::from_secs(bytes as u64) / MIN_SPEED;
+        // Time cannot be saved up, or a fast start would pay for a long stall.
+        (deadline + earned)
+            .min(Instant::now() + timeout)
+            .max(deadline)
+    }
+}
+
 /// Reads and writes a TCP stream until a deadline. An operation that has already started can overrun
 /// the deadline by up to the stream's own timeout.
 pub(super) struct Timed<'a> {
     tcp: &'a TcpStream,
     started: Instant,
+    timeout: Duration,
     deadline: Instant,
+    /// Applies to writes only. The reader of messages postpones its own deadline.
+    limit: TimeLimit,
     watch: Option<&'a Watch>,
 }
 
@@ -32,9 +63,23 @@ impl<'a> Timed<'a> {
         Timed {
             tcp,
             started,
+            timeout: time,
             deadline: started + time,
+            limit: TimeLimit::Total,
             watch,
         }
+    }
+
+    /// Sets whether successful writes postpone the deadline.
+    pub fn with_limit(self, limit: TimeLimit) -> Timed<'a> {
+        Timed { limit, ..self }
+    }
+
+    /// Performs one write, and counts it as progress.
+    fn send(&mut self, once: impl FnMut(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
+        let bytes = self.transfer(once)?;
+        self.deadline = self.limit.postpone(self.deadline, bytes, self.timeout);
+        Ok(bytes)
     }
 
     /// Waits for the first bytes, and returns true if the peer closes the connection without sending
@@ -73,13 +118,13 @@ impl Read for Timed<'_> {
 
 impl Write for Timed<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.transfer(|mut tcp| tcp.write(bytes))
+        self.send(|mut tcp| tcp.write(bytes))
     }
 
     /// TLS writes several records at once, and makes only a single write in its last attempt to send an
     /// alert. That write must therefore include all records.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.transfer(|mut tcp| tcp.write_vectored(parts))
+        self.send(|mut tcp| tcp.write_vectored(parts))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::location::Location;
@@ -17,6 +18,12 @@ const SLOW_CALL: Duration = Duration::from_millis(200);
 
 /// A call to a distant peer counts as slow only after this many round trips.
 const ROUND_TRIPS: u32 = 4;
+
+/// The speed, in bytes per second, at which a request is assumed to leave the buffers on its way.
+const UPLOAD_SPEED: u32 = 64 * 1024;
+
+/// The longest time that is allowed for that. A write that arrives much later has passed its deadline anyway.
+const MAX_ALLOWANCE: Duration = Duration::from_secs(10);
 
 /// Takes a peer and the time for which a call has waited for it. Returns true if the call should give up.
 type ShouldLeave = dyn Fn(&Location, Duration) -> bool + Send + Sync;
@@ -30,7 +37,9 @@ pub(crate) struct Watch {
     watcher: Watcher,
     peer: Location,
     /// How long a read may block in total, which is longer than the socket's own timeout.
-    pub(super) timeout: Duration,
+    timeout: Duration,
+    /// The size of the last request in bytes.
+    request: AtomicUsize,
 }
 
 impl Watcher {
@@ -50,11 +59,29 @@ impl Watcher {
             watcher: self.clone(),
             peer: peer.clone(),
             timeout,
+            request: AtomicUsize::default(),
         }))
     }
 }
 
 impl Watch {
+    /// Records the size of the request that is being sent.
+    pub(super) fn record_request(&self, bytes: usize) {
+        self.request.store(bytes, Relaxed);
+    }
+
+    /// Returns how long the last request may still be on its way after it was written. Sockets and proxies
+    /// buffer megabytes, and the sender cannot see their progress.
+    pub(super) fn allowance(&self) -> Duration {
+        let time = Duration::from_secs(self.request.load(Relaxed) as u64) / UPLOAD_SPEED;
+        time.min(MAX_ALLOWANCE)
+    }
+
+    /// Returns how long a read may block in total.
+    pub(super) fn read_timeout(&self) -> Duration {
+        self.timeout + self.allowance()
+    }
+
     /// Returns true if a call that has been blocked for `waited` should give up. May block to call other nodes.
     pub(super) fn should_leave(&self, waited: Duration) -> bool {
         (self.watcher.0)(&self.peer, waited.max(SLOW_CALL))

@@ -52,7 +52,7 @@ pub(super) const ATTEMPT_LIFETIME_MS: u64 = CLIENT_TIMEOUT.as_millis() as u64 + 
 /// The timeouts for calls that a peer answers from its own table.
 pub(super) const PEER_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 1_000);
 
-/// The timeouts for pulling a page during a rebalance. They are long because several pages can share one link.
+/// The timeouts for pulling a page during a rebalance. A page times out only if it stalls for this long.
 pub(super) const PAGE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 10_000);
 
 /// The timeouts for quorum confirmations. They are short, so that several calls fit into the time for which

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use rustls::Connection;
 
-use crate::rpc::timed::{Timed, linger};
+use crate::rpc::timed::{TimeLimit, Timed, linger};
 use crate::rpc::tls::errors::describe;
 use crate::rpc::watch::Watch;
 use crate::sys::{Mutex, TcpStream};
@@ -68,7 +68,9 @@ impl TlsStream {
     /// Reads what is available. Blocks for the TCP stream's read timeout.
     pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut tls = self.tls.lock();
-        let mut tcp = Timed::watched(&self.tcp, self.record_timeout, self.watch.as_deref());
+        let watch = self.watch.as_deref();
+        let timeout = watch.map_or(self.record_timeout, Watch::read_timeout);
+        let mut tcp = Timed::watched(&self.tcp, timeout, watch);
         loop {
             match tls.reader().read(buffer) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => (),
@@ -79,10 +81,15 @@ impl TlsStream {
         }
     }
 
-    /// Writes all of `bytes` within `timeout` in total.
-    pub(crate) fn write_all(&self, mut bytes: &[u8], timeout: Duration) -> io::Result<()> {
+    /// Writes all of `bytes` within `timeout`, as measured by `limit`.
+    pub(crate) fn write_all(
+        &self,
+        mut bytes: &[u8],
+        timeout: Duration,
+        limit: TimeLimit,
+    ) -> io::Result<()> {
         let mut tls = self.tls.lock();
-        let mut tcp = Timed::watched(&self.tcp, timeout, self.watch.as_deref());
+        let mut tcp = Timed::watched(&self.tcp, timeout, self.watch.as_deref()).with_limit(limit);
         while !bytes.is_empty() || tls.wants_write() {
             // rustls takes as much as its buffer has room for.
             let taken = tls.writer().write(bytes)?;

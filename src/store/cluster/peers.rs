@@ -43,7 +43,11 @@ impl Peers {
             view: view.clone(),
             primaries: Arc::new(Pool::new(dialer(), split_client, PRIMARY_TIMEOUTS)),
             owners: Arc::new(Pool::new(dialer(), split_client, PEER_TIMEOUTS)),
-            pages: Pool::new(dialer(), StoreSyncClient::new, PAGE_TIMEOUTS),
+            pages: Pool::new(
+                dialer().for_slow_links(),
+                StoreSyncClient::new,
+                PAGE_TIMEOUTS,
+            ),
             calls: Pool::new(dialer(), StoreSyncClient::new, PEER_TIMEOUTS),
             silences: Mutex::default(),
         })
