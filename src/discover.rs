@@ -1,4 +1,6 @@
-//! Finds a peer on this host by probing ports, and checks the service type of a peer.
+//! Finds peers on this host and behind a host name, and checks what a peer offers and can reach.
+
+use std::net::SocketAddr;
 
 use log::debug;
 
@@ -13,6 +15,9 @@ pub const PORTS: u16 = 10;
 
 /// The timeouts of one probe.
 const PROBE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
+
+/// The timeouts for asking a peer whether it reaches a member. The peer gives up on the member sooner.
+const REACH_TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 2_000);
 
 /// Finds the first peer on this host that has exactly this service type.
 ///
@@ -96,4 +101,69 @@ pub fn check_peer(
         .iter()
         .filter_map(|node| node.try_into().ok())
         .collect())
+}
+
+/// Returns the peers that `given` stands for. A host name with several addresses stands for each of them.
+///
+/// Such a name also stays in the list, after its addresses, because it may have other addresses later.
+pub(crate) fn all_peers(given: &[Location]) -> Vec<Location> {
+    with_addresses(given, |peer| peer.resolve().unwrap_or_default())
+}
+
+fn with_addresses(
+    given: &[Location],
+    resolve: impl Fn(&Location) -> Vec<SocketAddr>,
+) -> Vec<Location> {
+    let mut peers = Vec::new();
+    for peer in given {
+        let mut addresses = resolve(peer);
+        // One address of each family, as `localhost` has, is a single host. Connecting to the name tries both.
+        let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
+        if ipv4 <= 1 && addresses.len() - ipv4 <= 1 {
+            addresses.clear();
+        }
+        for found in addresses
+            .into_iter()
+            .map(Location::from)
+            .chain([peer.clone()])
+        {
+            if !peers.contains(&found) {
+                peers.push(found);
+            }
+        }
+    }
+    peers
+}
+
+/// Returns true if `peer` reaches `member`. If the caller cannot connect to that member, the member is therefore
+/// not down, but its address is of no use on the caller's host.
+pub(crate) fn reaches(dialer: &Dialer, peer: &Location, member: &Location) -> bool {
+    let ask = |peer: &mut LocatorSyncClient<Input, Output>| peer.ping_req(member.into());
+    let reply = dialer.call_with_timeouts(REACH_TIMEOUTS, LocatorSyncClient::new, peer, ask);
+    reply.unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_address_of_a_name_is_a_peer_unless_they_belong_to_one_host() {
+        let resolve = |peer: &Location| {
+            let addresses: &[&str] = match peer.address() {
+                "store" => &["10.0.0.1:1", "10.0.0.2:1"],
+                "dual" => &["10.0.0.3:1", "[fd00::3]:1"],
+                _ => &[],
+            };
+            addresses.iter().map(|at| at.parse().unwrap()).collect()
+        };
+        let given =
+            ["10.0.0.2:1", "store:1", "dual:1", "unknown:1"].map(|peer| peer.parse().unwrap());
+        let peers = with_addresses(&given, resolve);
+        let names: Vec<&str> = peers.iter().map(Location::name).collect();
+        assert_eq!(
+            names,
+            ["10.0.0.2:1", "10.0.0.1:1", "store:1", "dual:1", "unknown:1"]
+        );
+    }
 }

@@ -1,6 +1,6 @@
 //! Exports all key-value pairs of a store. Nodes may join and leave while the export runs.
 //!
-//! Every key that exists for the whole duration of the dump is exported exactly once (see [`NetworkScan`]).
+//! Every key that exists for the whole duration of the dump is exported exactly once (see `client::scan`).
 //! A pair that is written during the dump may or may not be included. Keys that are stored only on legacy
 //! nodes are not included.
 
@@ -12,11 +12,9 @@ use super::progress::Progress;
 use super::table::DUMP_HEADER;
 use super::tsv;
 use crate::client::ring::RingClient;
-use crate::diststore::KeyRange;
+use crate::client::scan::Scan;
 use crate::error::Error;
 use crate::hash_ring::point;
-use crate::store::reading::network_scan::{NetworkScan, SETTLE_TIMEOUT};
-use crate::sys::Instant;
 
 /// The output formats of a dump. Each of them can represent arbitrary bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -57,7 +55,7 @@ impl DumpFormat {
 }
 
 /// Writes all pairs of a store to `output` in the [`tsv`] format, ordered by the positions of their keys on
-/// the ring. Blocks until all pairs are written.
+/// the ring. The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
 ///
 /// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
 /// [`STRIPES`](crate::store::table::STRIPES).
@@ -85,9 +83,8 @@ pub(crate) fn dump_as(
     };
     write!(output, "{}{}", line(Mark::Begin), format.header()).map_err(Error::Output)?;
     let mut count = 0;
-    let range = KeyRange::new(prefix.to_vec(), None, None);
-    let mut scan = NetworkScan::new(client, range, true);
-    while let Some(chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
+    let mut scan = Scan::new(client, prefix, true);
+    while let Some(chunk) = scan.next_chunk()? {
         let mut pairs = chunk.keys;
         pairs.sort_unstable();
         pairs.sort_by_cached_key(|pair| point(&pair.key));

@@ -16,7 +16,7 @@ use super::limits::LimitOptions;
 use crate::client::StoreClient;
 use crate::client::liveness::Liveness;
 use crate::client::ring::RingClient;
-use crate::discover::{check_peer, find_peer_of_kind};
+use crate::discover::{all_peers, check_peer, find_peer_of_kind};
 use crate::endpoint::{BindOptions, FIRST_PORT};
 use crate::error::Error;
 use crate::location::Location;
@@ -146,6 +146,7 @@ pub struct ClientOptions {
     ///
     /// The port defaults to 9900. You can list several nodes, as in A,B:9901, and the command uses the first
     /// node that answers. If that node fails later, the command continues with another member of the cluster.
+    /// Every address of a host name counts as a node.
     #[arg(short = 'h', long = "host", value_name = "PEER", value_delimiter = ',', env = PEERS, value_parser = peer)]
     peers: Vec<Location>,
 
@@ -399,15 +400,16 @@ impl ClientOptions {
             [] => &[find_peer_of_kind(&dialer, service_type)?],
             given => given,
         };
-        let reply = Duration::from_secs(if found.len() == 1 { 10 } else { 1 });
-        let timeouts = Timeouts {
-            connect: CONNECT_TIMEOUT,
-            reply,
-        };
-        let watched = Liveness::new(&dialer, found).watched_dialer();
         let nodes = until_resolved(CLIENT_NAME_TIMEOUT, || {
+            let peers = all_peers(found);
+            let reply = Duration::from_secs(if peers.len() == 1 { 10 } else { 1 });
+            let timeouts = Timeouts {
+                connect: CONNECT_TIMEOUT,
+                reply,
+            };
+            let watched = Liveness::new(&dialer, &peers).watched_dialer();
             let mut failure = None;
-            for peer in found {
+            for peer in &peers {
                 match check_peer(&watched, peer, service_type, timeouts) {
                     Ok(mut nodes) => {
                         nodes.retain(|node| node != peer);
@@ -427,9 +429,9 @@ impl ClientOptions {
     /// may not be serving, and its ring may then lack the nodes that are.
     fn store_nodes_and_peers(&self) -> Result<(Dialer, Vec<Location>), Error> {
         let (dialer, mut nodes) = self.store_nodes()?;
-        for peer in &self.peers {
-            if !nodes.contains(peer) {
-                nodes.push(peer.clone());
+        for peer in all_peers(&self.peers) {
+            if !nodes.contains(&peer) {
+                nodes.push(peer);
             }
         }
         Ok((dialer, nodes))

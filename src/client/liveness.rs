@@ -56,9 +56,11 @@ impl Liveness {
     }
 
     /// Returns a dialer whose calls time out early when their node stops serving and another node serves.
+    /// Its messages may take long if they make progress.
     pub fn watched_dialer(self: &Arc<Self>) -> Dialer {
         let liveness = self.clone();
         self.dialer
+            .for_slow_links()
             .watched(move |node, waited| liveness.should_leave(node, waited))
     }
 

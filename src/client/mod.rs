@@ -21,14 +21,16 @@
 
 mod by_node;
 pub(crate) mod liveness;
+mod pace;
 mod refusals;
 pub mod ring;
 mod router;
+pub(crate) mod scan;
 pub(crate) mod topology;
 pub(crate) mod unwritten;
 mod values;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +39,7 @@ use log::debug;
 use self::liveness::Liveness;
 use self::refusals::is_unavailable;
 use self::values::check_size;
+use crate::discover::all_peers;
 use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
@@ -69,8 +72,9 @@ const LEGACY_PUT_PAUSE: Duration = Duration::from_millis(10);
 ///
 /// A write that fails may still have taken effect: see [failed writes](crate::client#failed-writes).
 pub struct StoreClient {
-    /// The nodes to try, in order. Never empty.
-    nodes: Vec<Location>,
+    given: Vec<Location>,
+    /// The nodes to try, in order. The first call fills the list with the addresses of `given`.
+    nodes: OnceCell<Vec<Location>>,
     /// The index of the node that currently receives the calls.
     called: Cell<usize>,
     dialer: Dialer,
@@ -87,16 +91,20 @@ impl StoreClient {
         StoreClient::of(Dialer::default(), vec![node])
     }
 
-    /// Creates a client that starts with the first of `nodes`, which must not be empty. The client makes its
-    /// connections with `dialer`, which may hold a TLS identity. It does not connect until the first call.
+    /// Creates a client that starts with the first of `nodes`. The client makes its connections with `dialer`,
+    /// which may hold a TLS identity. It does not connect until the first call.
+    ///
+    /// Every address of a host name counts as a node. If `nodes` is empty, every call fails with
+    /// [`Error::Usage`].
     pub fn of(dialer: Dialer, nodes: Vec<Location>) -> StoreClient {
-        let liveness = Liveness::new(&dialer, &nodes);
+        let liveness = Liveness::new(&dialer, &[]);
         StoreClient {
-            nodes,
+            given: nodes,
+            nodes: OnceCell::new(),
             called: Cell::new(0),
             pool: by_node::pool(liveness.watched_dialer(), TIMEOUTS),
             liveness,
-            dialer,
+            dialer: dialer.for_slow_links(),
             ids: WriteIds::default(),
             is_legacy: Cell::new(false),
         }
@@ -241,7 +249,7 @@ impl StoreClient {
         if_version: Option<i64>,
     ) -> Result<WriteOutcome, Error> {
         // With several nodes, the deadline is later, which leaves time to try another node after a timeout.
-        let time = match self.nodes.len() {
+        let time = match self.nodes().len() {
             1 => TIMEOUTS.reply,
             _ => CLIENT_TIMEOUT,
         };
@@ -294,25 +302,39 @@ impl StoreClient {
 
     /// Returns the node that currently receives the calls.
     fn node(&self) -> &Location {
-        &self.nodes[self.called.get()]
+        &self.nodes()[self.called.get()]
+    }
+
+    fn nodes(&self) -> &[Location] {
+        self.nodes.get_or_init(|| {
+            let nodes = all_peers(&self.given);
+            self.liveness.set_nodes(&nodes);
+            nodes
+        })
     }
 
     /// Calls the current node. If that node is unreachable or does not serve, tries each of the other nodes in
     /// turn. If all fail, returns the first refusal, which says more than a missing reply, or else the last error.
     fn at_any<T>(&self, call: impl Fn(&Location) -> Result<T, Error>) -> Result<T, Error> {
+        if self.given.is_empty() {
+            return Err(Error::Usage(
+                "the client has no node to call; give it at least one".into(),
+            ));
+        }
         let deadline = Instant::now() + CLIENT_TIMEOUT;
-        let (mut untried, mut refusal) = (self.nodes.len(), None);
+        let (mut untried, mut refusal) = (self.nodes().len(), None);
         loop {
             let departures = self.liveness.departures();
             let error = match call(self.node()) {
                 Err(e) if e.is_unreachable() || is_unavailable(&e) => e,
                 result => return result,
             };
+            self.pool.close_idle(self.node());
             let has_time = Instant::now() < deadline;
             if has_time && self.liveness.departures() > departures {
                 // The call was cut short because another node serves, and that node may have been tried
                 // already. The node that was left may also just have been slow for a moment.
-                untried = self.nodes.len();
+                untried = self.nodes().len();
             } else {
                 untried -= 1;
             }
@@ -323,7 +345,8 @@ impl StoreClient {
             if is_unavailable(&error) {
                 refusal.get_or_insert(error);
             }
-            self.called.set((self.called.get() + 1) % self.nodes.len());
+            self.called
+                .set((self.called.get() + 1) % self.nodes().len());
         }
     }
 
@@ -346,5 +369,18 @@ impl StoreClient {
             }
         }
         legacy()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_client_without_nodes_fails_every_call() {
+        let client = StoreClient::of(Dialer::default(), Vec::new());
+        assert!(matches!(client.get(b"a"), Err(Error::Usage(_))));
+        assert!(matches!(client.put(b"a", b""), Err(Error::Usage(_))));
+        assert!(matches!(client.owner(b"a"), Err(Error::Usage(_))));
     }
 }

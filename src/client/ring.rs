@@ -2,7 +2,8 @@
 //!
 //! The client fetches the cluster's members from any node, computes the same key placement as the nodes, and
 //! refreshes the members every second. If a key's primary is unknown or unreachable, the call goes to another
-//! node, which forwards it. The client therefore does not depend on any particular node.
+//! node, which forwards it. The client therefore does not depend on any particular node. It also works if it can
+//! reach only its peer, as with a forwarded port.
 //!
 //! The keys of a multi-key call are grouped into a few messages per primary. Concurrent calls from different
 //! threads are batched too ([`Batcher`]), so share one client between threads instead of creating several.
@@ -15,10 +16,11 @@ use std::time::Duration;
 use super::by_node;
 use super::refusals::is_unavailable;
 use super::router::Router;
+use super::scan::{Scan, list_through_node};
 use super::topology::{Access, KeyBatch, Target};
 use super::unwritten::{Late, Unwritten, WriteResults, existed};
 use super::values::{Conditional, Versioned, check_size};
-use crate::diststore::{KeyPage, KeyRange, ReadResult, TStoreSyncClient};
+use crate::diststore::{KeyPage, ReadResult, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
 use crate::refusal::StoreError;
@@ -27,7 +29,7 @@ use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, Placement};
 use crate::store::reading::list::list;
-use crate::store::reading::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
+use crate::store::reading::network_scan::{Network, SETTLE_TIMEOUT};
 use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
 use crate::store::versions::Value;
@@ -46,14 +48,15 @@ const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;
 ///
 /// A write that fails may still have taken effect: see [failed writes](crate::client#failed-writes).
 pub struct RingClient {
-    router: Arc<Router>,
+    pub(super) router: Arc<Router>,
     reads: Batcher<Vec<u8>, ReadResult>,
     writes: WriteForwarder,
     ids: WriteIds,
 }
 
 impl RingClient {
-    /// Connects to the cluster that `peer` belongs to, without TLS, and fetches its members.
+    /// Connects to the cluster that `peer` belongs to, without TLS, and fetches its members. If the peer's
+    /// name has several addresses, only one of them has to answer.
     ///
     /// # Errors
     /// Fails if the peer cannot be reached, refuses the call, or is a legacy node.
@@ -212,7 +215,10 @@ impl RingClient {
         Ok(found.map(|found| found.value).collect())
     }
 
-    fn read_many(&self, keys: &[impl AsRef<[u8]> + Sync]) -> Result<Vec<Versioned>, Error> {
+    pub(super) fn read_many(
+        &self,
+        keys: &[impl AsRef<[u8]> + Sync],
+    ) -> Result<Vec<Versioned>, Error> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
         keys.iter()
             .try_for_each(|key| check_size(key.bytes, None))?;
@@ -368,9 +374,13 @@ impl RingClient {
     /// other side of a network partition.
     pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
         let limits = (max_keys, MAX_LISTED_BYTES);
-        list(self, (prefix, cursor), limits, || {
-            Instant::now() + SETTLE_TIMEOUT
-        })
+        let deadline = || Instant::now() + SETTLE_TIMEOUT;
+        match list(self, (prefix, cursor), limits, deadline) {
+            Err(Error::NoPeer(_)) if self.router.is_relayed() => {
+                list_through_node(self, prefix, cursor, max_keys)
+            }
+            page => page,
+        }
     }
 
     /// Counts the keys that start with `prefix`. Like [`list`](RingClient::list), it waits during a rebalance.
@@ -378,9 +388,8 @@ impl RingClient {
     /// # Errors
     /// Fails in the same cases as [`list`](RingClient::list).
     pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
-        let range = KeyRange::new(prefix.to_vec(), None, None);
-        let (mut scan, mut count) = (NetworkScan::new(self, range, false), 0);
-        while let Some(chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
+        let (mut scan, mut count) = (Scan::new(self, prefix, false), 0);
+        while let Some(chunk) = scan.next_chunk()? {
             count += chunk.keys.len() as u64;
         }
         Ok(count)
@@ -404,12 +413,22 @@ impl Network for RingClient {
         self.router.refresh().placement().clone()
     }
 
+    fn reaches_members(&self) -> bool {
+        !self.router.topology().is_relayed()
+    }
+
     fn call<T>(
         &self,
         member: &Location,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        self.router.members.call(member, body)
+        let reply = self.router.members.call(member, body);
+        if let Err(error) = &reply
+            && error.is_unreachable()
+        {
+            self.router.mark_failed(member, error);
+        }
+        reply
     }
 }
 

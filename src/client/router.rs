@@ -3,8 +3,12 @@
 //! The router refreshes the topology every second, and whenever a call shows that it is out of date. One of
 //! the calling threads does the refresh, while the other threads keep using the cached topology. A node that
 //! could not be reached is avoided for one second. [`Liveness`] ends a call to a node that hangs.
+//!
+//! Behind a forwarded port or a load balancer, the client reaches its peer but not the addresses that the members
+//! advertise. The router then *relays*: it sends every call to the node that answers, which forwards the call.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +16,10 @@ use log::debug;
 
 use super::by_node;
 use super::liveness::Liveness;
+use super::pace::Pace;
 use super::refusals::{Refusals, is_unavailable};
 use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE, Target, Topology};
+use crate::discover::{all_peers, reaches};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
@@ -42,6 +48,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an unreachable node is avoided.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long the router relays before it tries the members' own addresses again.
+const RELAY_TIME: Duration = Duration::from_secs(30);
+
 /// A node that has kept a call waiting for this long is asked for the topology last.
 const SLOW_CALL: Duration = Duration::from_millis(200);
 
@@ -55,6 +64,9 @@ pub struct Router {
     /// For calls that only one particular node can answer, and that therefore wait for their whole timeout.
     pub members: Pool<Client>,
     pub liveness: Arc<Liveness>,
+    /// The peers that the user gave. They are asked for the topology when no member answers.
+    peers: Vec<Location>,
+    pace: Pace,
     known: Mutex<Known>,
 }
 
@@ -72,9 +84,21 @@ struct Known {
     stale_at: Instant,
     /// The nodes that could not be reached, each with the time until which it is avoided.
     failed: BTreeMap<Location, Instant>,
+    /// A topology that is fetched before this time is relayed.
+    relay_until: Instant,
 }
 
 impl Known {
+    /// Creates the view of a client that knows only `peer`.
+    fn new(peer: Location, now: Instant) -> Known {
+        Known {
+            topology: Arc::new(Topology::unknown(peer)),
+            stale_at: now,
+            failed: BTreeMap::new(),
+            relay_until: now,
+        }
+    }
+
     /// Records that `node` failed at `now`. Expired records are dropped, which bounds the size of the map.
     fn mark_failed(&mut self, node: &Location, now: Instant) {
         self.failed.retain(|_, until| now < *until);
@@ -91,42 +115,56 @@ impl Known {
 
 impl Router {
     /// Creates a router for the cluster that `peer` belongs to, and fetches the topology. If `peer` does not
-    /// serve, the topology comes from one of the `others`.
+    /// serve, the topology comes from another address of its name, or from one of the `others`.
     ///
     /// # Errors
     /// Fails if the peer does not know the method, or if no node provides the topology.
     pub fn connect(dialer: Dialer, peer: &Location, others: &[Location]) -> Result<Router, Error> {
-        let liveness = Liveness::new(&dialer, others);
+        let mut peers = all_peers(slice::from_ref(peer));
+        peers.extend_from_slice(others);
+        let liveness = Liveness::new(&dialer, &peers);
         let watched = liveness.watched_dialer();
         let router = Router {
             primaries: Pool::new(watched.clone(), StoreSyncClient::new, PRIMARY_TIMEOUTS),
             proxies: by_node::pool(watched, PROXY_TIMEOUTS),
-            members: Pool::new(dialer, StoreSyncClient::new, PRIMARY_TIMEOUTS),
+            members: Pool::new(
+                dialer.for_slow_links(),
+                StoreSyncClient::new,
+                PRIMARY_TIMEOUTS,
+            ),
             liveness,
-            known: Mutex::new(Known {
-                topology: Arc::new(Topology::unknown(peer.clone())),
-                stale_at: Instant::now(),
-                failed: BTreeMap::new(),
-            }),
+            pace: Pace::default(),
+            known: Mutex::new(Known::new(peers[0].clone(), Instant::now())),
+            peers,
         };
+        let topology = router.first_topology()?;
+        let is_member = topology.nodes().contains(topology.contact());
+        router.adopt(topology);
+        if !is_member {
+            // The peer may be a forwarded port. The members' addresses could then even lead to another cluster on
+            // this side of the port, so they must be checked before they get a call.
+            router.refresh();
+        }
+        Ok(router)
+    }
+
+    /// Fetches the topology from the first peer that serves.
+    fn first_topology(&self) -> Result<Topology, Error> {
         let deadline = Instant::now() + JOIN_TIMEOUT;
-        let topology = loop {
-            let error = match router.ask(peer) {
-                Ok(topology) => break topology,
+        loop {
+            let error = match self.ask(&self.peers[0]) {
                 Err(e) if e.is_refused() || e.is_unreachable() => e,
-                Err(e) => return Err(e),
+                result => return result,
             };
-            if let Some(topology) = others.iter().find_map(|node| router.ask(node).ok()) {
-                break topology;
+            if let Some(topology) = self.peers[1..].iter().find_map(|node| self.ask(node).ok()) {
+                return Ok(topology);
             }
             if !error.is_refused() || Instant::now() > deadline {
                 return Err(error);
             }
             // The peer refuses the call while it is still joining its cluster.
             thread::sleep(jittered(RETRY_PAUSE));
-        };
-        router.adopt(topology);
-        Ok(router)
+        }
     }
 
     /// Returns a batcher that reads keys from their primaries, and combines the reads of several threads into
@@ -192,6 +230,13 @@ impl Router {
             let topology = self.topology();
             let open = (0..keys.len()).filter(|index| results[*index].is_none());
             let avoided = refusals.avoided(self.failed());
+            // Only writes expire on their way, so reads are not paced.
+            let round = self.pace.next_round(open, |index| match access {
+                Access::Read => 0,
+                Access::Write => size(index),
+            });
+            let began = Instant::now();
+            let open = round.indexes.iter().copied();
             let batches = topology.batches(keys, open, access, &size, &avoided);
             failure = None;
             for (batch, reply) in parallel_map(&batches, PARALLEL, |batch| (batch, call(batch))) {
@@ -212,12 +257,15 @@ impl Router {
                         });
                     }
                     Err(e) if is_unavailable(&e) => {
+                        self.proxies.close_idle(batch.target.location());
                         refusals.add_refusal(batch.target.location(), e);
                     }
                     Err(e) => return Err(e),
                 }
             }
-            if results.iter().any(Option::is_none)
+            let is_complete = round.indexes.iter().all(|index| results[*index].is_some());
+            self.pace.record(&round, began.elapsed(), is_complete);
+            if !is_complete
                 && refusals.has_tried_all(topology.nodes())
                 && let Some(refusal) = refusals.take_first()
             {
@@ -236,9 +284,12 @@ impl Router {
             }
             true
         })?;
-        // A refusal says nothing about the other attempts of a write, so it can only explain a late read.
-        if matches!(access, Access::Read) {
-            failure = refusals.take_first().or(failure);
+        if let Some(refusal) = refusals.take_first() {
+            failure = Some(match access {
+                Access::Read => refusal,
+                // A refusal says nothing about the other attempts of a write.
+                Access::Write => refusal.after_unanswered_attempt(self.known().topology.contact()),
+            });
         }
         let is_late = results.iter().any(Option::is_none);
         let failure = is_late.then(|| failure.unwrap_or_else(|| self.no_primary()));
@@ -273,28 +324,54 @@ impl Router {
             known.stale_at = now + MAX_AGE;
             known.topology.clone()
         };
-        let failed = self.failed();
-        let mut other = None;
-        // A node that is keeping another thread waiting may be hung, so it is asked last.
-        let mut nodes: Vec<Location> = topology.candidates().cloned().collect();
-        let slow = self.primaries.slow(SLOW_CALL);
-        nodes.sort_by_key(|node| slow.contains(node));
-        for node in nodes.iter().filter(|node| !failed.contains(node)) {
-            match self.ask(node) {
-                Ok(found) if found.is_of_network(&topology) => {
-                    self.adopt(found);
-                    return self.known().topology.clone();
-                }
-                // This node belongs to a different cluster. Follow it only if no node of our cluster replies.
-                Ok(found) => other = Some(found),
-                Err(e) => self.mark_failed(node, &e),
-            }
-        }
-        match other {
+        match self.fetch_topology(&topology) {
             Some(found) => self.adopt(found),
             None => debug!("cannot refresh the topology, because no node replied"),
         }
         self.known().topology.clone()
+    }
+
+    /// Asks one node after another for the topology that replaces `before`.
+    fn fetch_topology(&self, before: &Topology) -> Option<Topology> {
+        let (mut skipped, mut foreign) = (self.failed(), None);
+        // The order can change in between, because a failure can show that the router must relay.
+        while let Some(node) = self.next_to_ask(before, &skipped) {
+            match self.ask(node) {
+                Ok(found) if found.is_of_network(before) => {
+                    // Only the peer leads to our cluster, and a member's address leads to another one.
+                    if foreign.is_some() && !found.nodes().contains(node) {
+                        self.known().relay_until = Instant::now() + RELAY_TIME;
+                    }
+                    return Some(found);
+                }
+                Ok(found) => foreign = Some(found),
+                Err(e) => self.mark_failed(node, &e),
+            }
+            skipped.push(node.clone());
+        }
+        // No node of our cluster replies, so its nodes have presumably restarted as a new cluster. That does not
+        // follow behind a forwarded port, where the members' addresses never belonged to our cluster.
+        if before.is_relayed() { None } else { foreign }
+    }
+
+    /// Returns the node that is asked for the topology next, or `None` if all nodes are in `skipped`.
+    fn next_to_ask<'a>(
+        &'a self,
+        before: &'a Topology,
+        skipped: &[Location],
+    ) -> Option<&'a Location> {
+        let contact = before.contact();
+        let mut members: Vec<&Location> = before.nodes().iter().collect();
+        // A node that is keeping another thread waiting may be hung, so it is asked last.
+        let slow = self.primaries.slow(SLOW_CALL);
+        members.sort_by_key(|node| (slow.contains(node), *node != contact));
+        let mut nodes: Vec<&Location> = [contact].into_iter().chain(&self.peers).collect();
+        if Instant::now() < self.known().relay_until {
+            nodes.extend(members);
+        } else {
+            nodes.splice(..0, members);
+        }
+        nodes.into_iter().find(|node| !skipped.contains(node))
     }
 
     /// Returns how many milliseconds this host's clock is ahead of the cluster, or 0 if the difference is
@@ -307,7 +384,8 @@ impl Router {
             let date = told.ok()?.date?;
             Some(date.max(before).min(unix_millis()).saturating_sub(date))
         };
-        let nodes: Vec<Location> = self.topology().nodes().iter().take(4).cloned().collect();
+        let topology = self.topology();
+        let nodes: Vec<Location> = topology.proxies().into_iter().take(4).cloned().collect();
         let replies = parallel_map(&nodes, PARALLEL, ask);
         let mut all: Vec<i64> = replies.into_iter().flatten().chain([0]).collect();
         all.sort_unstable();
@@ -318,21 +396,44 @@ impl Router {
     }
 
     fn ask(&self, node: &Location) -> Result<Topology, Error> {
-        let reply = self.primaries.call(node, TStoreSyncClient::topology)?;
+        let reply = self.primaries.call(node, TStoreSyncClient::topology);
+        let reply = reply.inspect_err(|_| self.primaries.close_idle(node))?;
         Ok(Topology::from_wire(reply, &self.known().topology).sent_by(node))
     }
 
-    fn adopt(&self, topology: Topology) {
+    fn adopt(&self, mut topology: Topology) {
         self.liveness.set_nodes(topology.nodes());
-        let mut known = self.known();
+        let (now, mut known) = (Instant::now(), self.known());
+        if now < known.relay_until {
+            topology = topology.relayed();
+        }
         known.topology = Arc::new(topology);
-        known.stale_at = Instant::now() + MAX_AGE;
+        known.stale_at = now + MAX_AGE;
     }
 
-    /// Avoids `node` for a while, and makes the next call refresh the topology.
+    /// Avoids `node` for a while, and makes the next call refresh the topology. If no connection could be opened,
+    /// this blocks to ask another node whether the router must relay.
     pub fn mark_failed(&self, node: &Location, error: &Error) {
         debug!("avoiding {node} for a while: {error}");
+        let (failed, topology) = (self.failed(), self.known().topology.clone());
         self.known().mark_failed(node, Instant::now());
+        let contact = topology.contact();
+        let has_witness = contact != node && !failed.contains(contact);
+        let is_news = topology.nodes().contains(node) && !failed.contains(node);
+        if matches!(error, Error::Refused(..) | Error::Unreachable(..))
+            && has_witness
+            && is_news
+            && reaches(&self.liveness.watched_dialer(), contact, node)
+        {
+            debug!("sending all calls through {contact}, because it can reach {node}");
+            let (now, mut known) = (Instant::now(), self.known());
+            (known.relay_until, known.stale_at) = (now + RELAY_TIME, now);
+        }
+    }
+
+    /// Returns true if the cached topology sends all calls through one node.
+    pub fn is_relayed(&self) -> bool {
+        self.known().topology.is_relayed()
     }
 
     fn failed(&self) -> Vec<Location> {
@@ -353,11 +454,7 @@ mod tests {
     fn a_failed_node_may_be_called_again_after_the_pause() {
         let [one, other] = [1, 2].map(|port| Location::new("10.0.0.1", port).unwrap());
         let now = Instant::now();
-        let mut known = Known {
-            topology: Arc::new(Topology::unknown(one.clone())),
-            stale_at: now,
-            failed: BTreeMap::new(),
-        };
+        let mut known = Known::new(one.clone(), now);
         known.mark_failed(&one, now);
         known.mark_failed(&other, now + FAILURE_PAUSE / 2);
         assert_eq!(known.failed(now).len(), 2);

@@ -26,8 +26,11 @@ pub struct Topology {
     /// All nodes that can be called, in sorted order. It is never empty: if a reply lists no members, the
     /// nodes of the previous topology are kept.
     nodes: Vec<Location>,
-    /// The member that sent this topology, and that was therefore serving at the time.
-    contact: Option<Location>,
+    /// The address that sent this topology, and that was therefore serving at the time. It need not be in
+    /// `nodes`, because it can be another address of a member or a forwarded port.
+    contact: Location,
+    /// True if the client cannot reach the members at their own addresses, so that `contact` gets every call.
+    is_relayed: bool,
     /// True if every call must be forwarded by a node, because the ring has legacy nodes or is still unknown.
     is_routed_by_nodes: bool,
     /// The cluster's service type and id. Empty until a node has replied.
@@ -69,8 +72,9 @@ impl Topology {
         Topology {
             placement: Placement::new([]),
             read_placement: None,
-            nodes: vec![node],
-            contact: None,
+            nodes: vec![node.clone()],
+            contact: node,
+            is_relayed: false,
             is_routed_by_nodes: true,
             network: String::new(),
         }
@@ -89,26 +93,51 @@ impl Topology {
             placement: Placement::new(members),
             read_placement: (!readers.is_empty()).then(|| Placement::new(readers)),
             nodes,
-            contact: None,
+            contact: before.contact.clone(),
+            is_relayed: false,
             is_routed_by_nodes: reply.has_legacy.unwrap_or(false),
             network: reply.network.unwrap_or_default(),
         }
     }
 
     /// Records that `node` sent this topology.
-    pub fn sent_by(mut self, node: &Location) -> Topology {
-        if self.nodes.contains(node) {
-            self.contact = Some(node.clone());
+    pub fn sent_by(self, node: &Location) -> Topology {
+        Topology {
+            contact: node.clone(),
+            ..self
         }
-        self
     }
 
-    /// Returns all nodes that can be called, starting with the node that sent this topology.
-    pub fn candidates(&self) -> impl Iterator<Item = &Location> {
-        let is_other = |node: &&Location| self.contact.as_ref() != Some(*node);
-        self.contact
-            .iter()
-            .chain(self.nodes.iter().filter(is_other))
+    /// Makes the node that sent this topology the target of every call.
+    pub fn relayed(self) -> Topology {
+        Topology {
+            is_relayed: true,
+            is_routed_by_nodes: true,
+            ..self
+        }
+    }
+
+    /// Returns true if the node that sent this topology is the target of every call.
+    pub fn is_relayed(&self) -> bool {
+        self.is_relayed
+    }
+
+    /// Returns the address that sent this topology.
+    pub fn contact(&self) -> &Location {
+        &self.contact
+    }
+
+    /// Returns the nodes that may forward a call, with the most promising one first. The list is never empty.
+    pub fn proxies(&self) -> Vec<&Location> {
+        if self.is_relayed {
+            return vec![&self.contact];
+        }
+        let mut nodes: Vec<&Location> = self.nodes.iter().collect();
+        nodes.sort_by_key(|node| **node != self.contact);
+        if !self.nodes.contains(&self.contact) {
+            nodes.push(&self.contact);
+        }
+        nodes
     }
 
     /// Returns true if both topologies may describe the same cluster.
@@ -136,7 +165,7 @@ impl Topology {
         }
         // A node that has not failed has no position, and `None` sorts first.
         let position = |node: &&Location| failed.iter().position(|failed| failed == *node);
-        let proxy = self.candidates().min_by_key(position);
+        let proxy = self.proxies().into_iter().min_by_key(position);
         Target::Proxy(proxy.unwrap_or(&self.nodes[0]))
     }
 

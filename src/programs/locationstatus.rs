@@ -10,6 +10,8 @@ use crate::cli::{self, ClientOptions};
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::{LocatorSyncClient, Status, TBaseSyncClient, TLocatorSyncClient};
+use crate::node::status::network::Agreement;
+use crate::node::status::warn_if_hidden;
 use crate::rpc::dialer::{Dialer, Input, Output};
 use crate::status::follow::{Follower, Seen};
 use crate::status::network::NetworkStatus;
@@ -129,6 +131,11 @@ pub fn main() -> ExitCode {
             return Ok(ExitCode::SUCCESS);
         }
         let status = NetworkStatus::ask(&dialer, &nodes[0])?;
+        let silent = status
+            .live()
+            .filter(|row| row.agreement == Agreement::NoAnswer);
+        let silent: Vec<Location> = silent.map(|row| row.member.location.clone()).collect();
+        warn_if_hidden(&dialer, &nodes[0], &silent);
         cli::print_status(
             options.json,
             &status.json(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::cli::{self, ClientOptions};
 use crate::error::Error;
 use crate::location::Location;
+use crate::node::status::warn_if_hidden;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Instant;
@@ -113,10 +114,14 @@ pub fn main() -> ExitCode {
 impl Options {
     /// Returns the current status. With `--wait`, first waits until the store is settled.
     fn status(&self) -> Result<StoreStatus, Error> {
-        let mut lacking_since = None;
+        let (mut lacking_since, mut has_warned) = (None, false);
         loop {
-            let asked = self.client.store_peer();
-            let seen = match asked.and_then(|(dialer, peer)| StoreStatus::ask(&dialer, &peer)) {
+            let asked = self.client.store_peer().and_then(|(dialer, peer)| {
+                let status = StoreStatus::ask(&dialer, &peer)?;
+                has_warned = has_warned || warn_if_hidden(&dialer, &peer, &without_answer(&status));
+                Ok(status)
+            });
+            let seen = match asked {
                 Ok(status) if status.is_safe() || !self.wait => return Ok(status),
                 Ok(status) if status.lacks_nodes() => {
                     let since = lacking_since.get_or_insert_with(Instant::now);
@@ -157,4 +162,12 @@ impl Options {
         })?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn without_answer(status: &StoreStatus) -> Vec<Location> {
+    let silent = status
+        .nodes
+        .iter()
+        .filter(|node| node.stats.is_none() && !node.is_legacy);
+    silent.map(|node| node.location.clone()).collect()
 }

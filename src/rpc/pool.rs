@@ -151,9 +151,7 @@ impl<C> Pool<C> {
         let error = Error::of_call(&location, error);
         let was_open = self.checkin(connection, error.is_refused());
         if was_open && is_reused && matches!(error, Error::ConnectionLost(..)) {
-            if let Some(connections) = self.connections.lock().get_mut(&location) {
-                connections.idle.clear();
-            }
+            self.close_idle(&location);
             return self.open(&location);
         }
         Err(error)
@@ -176,6 +174,13 @@ impl<C> Pool<C> {
         for (stream, _) in closed.map(|closed| closed.busy).unwrap_or_default() {
             // It may be closed already.
             let _ = stream.shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Closes the idle connections to a location. If it is a load balancer, the next call may reach another node.
+    pub(crate) fn close_idle(&self, location: &Location) {
+        if let Some(connections) = self.connections.lock().get_mut(location) {
+            connections.idle.clear();
         }
     }
 

@@ -30,10 +30,10 @@ use crate::sys::{Instant, processor_time, thread};
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pause before the members are asked again after a failed attempt.
-const RETRY: Duration = Duration::from_millis(50);
+pub(crate) const RETRY: Duration = Duration::from_millis(50);
 
 /// How long a scan waits before it logs a warning with the reason for the wait.
-const WARN_AFTER: Duration = Duration::from_secs(2);
+pub(crate) const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// The number of members that are called at the same time.
 const PARALLEL: usize = 8;
@@ -43,7 +43,12 @@ pub trait Network: Sync {
     /// Returns the cluster's current placement, as far as this client or node knows it.
     fn placement(&self) -> Placement;
 
-    /// Runs `body` with a connection to `member`. Blocks for a few seconds at most.
+    /// Returns false if the members cannot be called at their own addresses, so that retrying is pointless.
+    fn reaches_members(&self) -> bool {
+        true
+    }
+
+    /// Runs `body` with a connection to `member`. Blocks for a few seconds at most, unless a reply keeps arriving.
     ///
     /// # Errors
     /// Fails if the call fails. The [`Error`] names the member.
@@ -96,13 +101,18 @@ impl<'a, N: Network> NetworkScan<'a, N> {
         }
     }
 
+    /// Returns the first stripe that has not been read yet.
+    pub fn next_stripe(&self) -> usize {
+        self.next
+    }
+
     /// Reads the next stripes from all members, or returns None if all stripes have been read. The chunk has at
     /// least one stripe, and as many more as every member has returned completely. Waits until the cluster is
     /// settled.
     ///
     /// # Errors
     /// Fails with the last error if the chunk cannot be read before the deadline. Fails at once if a member does
-    /// not support scans, or if keys may be on the other side of a network partition.
+    /// not support scans, if the members are out of the caller's reach, or if keys may be on the other side of a network partition.
     pub fn next_chunk(&mut self, deadline: impl Into<Instant>) -> Result<Option<Chunk>, Error> {
         let deadline = deadline.into();
         let began = Instant::now();
@@ -112,6 +122,11 @@ impl<'a, N: Network> NetworkScan<'a, N> {
         while self.next < STRIPES {
             if Instant::now() >= deadline {
                 return Err(last_error);
+            }
+            if !self.network.reaches_members() {
+                let reason =
+                    "cannot scan the store, because this host cannot connect to its members";
+                return Err(Error::NoPeer(reason.into()));
             }
             last_error = match self.read_parts() {
                 Ok(parts) => return Ok(Some(self.merge_parts(parts, processor_time_before))),

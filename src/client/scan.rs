@@ -1,0 +1,151 @@
+//! `Scan`: reads all keys with a prefix, from the members if possible and otherwise through one node.
+//!
+//! A [`NetworkScan`] calls every member. If the client relays, it lets its node collect pages of keys instead,
+//! and then reads their values. That is slower, because each page takes a scan of the whole store.
+//!
+//! A scan can change to pages at any point. It then skips the keys of the stripes that it has already returned,
+//! so a key that exists during the whole scan is still read exactly once.
+
+use std::collections::VecDeque;
+use std::mem::replace;
+
+use log::warn;
+
+use super::refusals::is_unavailable;
+use super::ring::RingClient;
+use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE};
+use crate::batches::fitting;
+use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
+use crate::error::Error;
+use crate::store::placement::Key;
+use crate::store::reading::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
+use crate::store::table::{STRIPES, stripe_of};
+use crate::sys::{Instant, thread};
+
+/// A scan in progress.
+pub(crate) struct Scan<'a> {
+    client: &'a RingClient,
+    prefix: &'a [u8],
+    with_values: bool,
+    direct: NetworkScan<'a, RingClient>,
+    /// The state of the listing that has replaced `direct`, if one has.
+    listing: Option<Listing>,
+}
+
+struct Listing {
+    /// The keys that have been listed but not yet returned.
+    keys: VecDeque<ListedKey>,
+    /// Where the next page starts, or `None` after the last page.
+    cursor: Option<Vec<u8>>,
+}
+
+impl<'a> Scan<'a> {
+    /// Creates a scan of the keys that start with `prefix`. It also reads their values if `with_values` is true.
+    pub fn new(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
+        let range = KeyRange::new(prefix.to_vec(), None, None);
+        let direct = NetworkScan::new(client, range, with_values);
+        Scan {
+            client,
+            prefix,
+            with_values,
+            direct,
+            listing: None,
+        }
+    }
+
+    /// Returns the next keys, or `None` at the end. The stripes of all chunks add up to [`STRIPES`].
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`RingClient::list`].
+    pub fn next_chunk(&mut self) -> Result<Option<Chunk>, Error> {
+        if self.listing.is_none() {
+            match self.direct.next_chunk(Instant::now() + SETTLE_TIMEOUT) {
+                Err(Error::NoPeer(_)) if self.client.router.is_relayed() => (),
+                chunk => return chunk,
+            }
+        }
+        let first_stripe = self.direct.next_stripe();
+        let listing = self.listing.get_or_insert_with(|| Listing {
+            keys: VecDeque::new(),
+            cursor: Some(Vec::new()),
+        });
+        if listing.keys.is_empty() {
+            let Some(cursor) = &listing.cursor else {
+                return Ok(None);
+            };
+            let mut page = list_through_node(self.client, self.prefix, cursor, usize::MAX)?;
+            page.keys
+                .retain(|listed| stripe_of(Key::new(&listed.key)) >= first_stripe);
+            (listing.keys, listing.cursor) = (page.keys.into(), page.cursor);
+        }
+        let sizes = listing
+            .keys
+            .iter()
+            .map(|listed| listed.bytes.max(0) as usize);
+        let count = fitting(sizes, MAX_BATCH_SIZE);
+        let mut keys: Vec<ListedKey> = listing.keys.drain(..count).collect();
+        if self.with_values {
+            keys = add_values(self.client, keys)?;
+        }
+        // Pages do not follow the stripes, so the remaining stripes are complete only with the last key.
+        let is_last = listing.keys.is_empty() && listing.cursor.is_none();
+        let stripes = if is_last { STRIPES - first_stripe } else { 0 };
+        Ok(Some(Chunk { keys, stripes }))
+    }
+}
+
+/// Reads the values of `keys`, and leaves out the keys that have been deleted since they were listed.
+fn add_values(client: &RingClient, keys: Vec<ListedKey>) -> Result<Vec<ListedKey>, Error> {
+    let keys: Vec<Vec<u8>> = keys.into_iter().map(|listed| listed.key).collect();
+    let values = client.read_many(&keys)?;
+    let mut pairs = Vec::new();
+    for (key, read) in keys.into_iter().zip(values) {
+        if let Some(value) = read.value {
+            pairs.push(ListedKey {
+                key,
+                bytes: value.len() as i64,
+                version: read.version,
+                expires_at: read.expires_at,
+                value: Some(value),
+            });
+        }
+    }
+    Ok(pairs)
+}
+
+/// Lets a node collect a page of keys from all members. Waits for up to two minutes during a rebalance.
+pub(super) fn list_through_node(
+    client: &RingClient,
+    prefix: &[u8],
+    cursor: &[u8],
+    max_keys: usize,
+) -> Result<KeyPage, Error> {
+    let (router, limit) = (
+        &client.router,
+        i32::try_from(max_keys.max(1)).unwrap_or(i32::MAX),
+    );
+    let list = |batch: &KeyBatch<'_>| {
+        let page = router.proxies.call(batch.target.location(), |(node, _)| {
+            node.list_keys(prefix.to_vec(), cursor.to_vec(), limit)
+        })?;
+        Ok(vec![Some(page)])
+    };
+    let (began, mut has_warned) = (Instant::now(), false);
+    loop {
+        // Any node can collect the page, so the key that selects the node does not matter.
+        let error = match router.retry_until_done(&[Key::new(prefix)], Access::Read, |_| 0, list) {
+            Ok((mut pages, failure)) => match pages.pop().flatten() {
+                Some(page) => return Ok(page),
+                None => failure.unwrap_or_else(|| router.no_primary()),
+            },
+            Err(error) => error,
+        };
+        if !is_unavailable(&error) || began.elapsed() > SETTLE_TIMEOUT {
+            return Err(error);
+        }
+        if began.elapsed() > WARN_AFTER && !replace(&mut has_warned, true) {
+            warn!("waiting until all keys can be read: {error}");
+        }
+        thread::sleep(RETRY);
+    }
+}

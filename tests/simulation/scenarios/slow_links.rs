@@ -1,0 +1,101 @@
+//! A transfer over a slow link may take long, but it must make progress.
+
+use std::io::Write;
+
+use thrifty_p2p::bulk::dump::dump;
+use thrifty_p2p::bulk::progress::Progress;
+use thrifty_p2p::client::RingClient;
+use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::sys::simulated::net::TcpStream;
+
+use crate::cluster::{Cluster, client, location};
+use crate::kernel::NetworkFault::Bandwidth;
+use crate::kernel::{self, address_of, ms, now, sleep};
+use crate::run::simulate;
+
+const MEGABYTE: usize = 1_000_000;
+
+/// Limits the link of the client's host to this many bytes per second.
+fn slow_down(speed: u32) {
+    kernel::set_interface(kernel::host(), Some(Bandwidth(speed)));
+}
+
+#[test]
+fn a_reply_may_take_longer_than_every_timeout_while_it_keeps_arriving() {
+    simulate(1, || {
+        Cluster::of(2, "");
+        let (ring, value) = (
+            RingClient::connect(&location(1)).unwrap(),
+            vec![b'v'; MEGABYTE],
+        );
+        ring.put(b"large", &value).unwrap();
+        slow_down(30_000);
+        assert!(ring.get(b"large").unwrap() == Some(value.clone()));
+        assert!(client(1).get(b"large").unwrap() == Some(value));
+        let (start, mut lines) = (now(), Vec::new());
+        dump(&ring, &mut lines, &Progress::of(None)).unwrap();
+        assert_eq!(lines.len(), "large\t\n".len() + MEGABYTE);
+        assert!(now() - start < ms(40_000), "the value was sent twice");
+    });
+}
+
+#[test]
+fn many_writes_cross_a_link_that_takes_longer_than_a_write_lives() {
+    simulate(1, || {
+        Cluster::of(3, "");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        let keys: Vec<String> = (0..150).map(|number| format!("key{number}")).collect();
+        let value = vec![0; 10_000];
+        let mut writes = Vec::new();
+        for key in &keys {
+            writes.push((Key::new(key.as_bytes()), Some(value[..].into())));
+        }
+        slow_down(50_000);
+        let start = now();
+        ring.write_many(&writes).unwrap();
+        assert!(now() - start < ms(36_000), "writes were sent twice");
+    });
+}
+
+#[test]
+fn a_large_write_is_not_cut_off_while_it_makes_progress() {
+    simulate(1, || {
+        Cluster::of(2, "--message-timeout 2");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        slow_down(100_000);
+        let start = now();
+        ring.put(b"large", &vec![0; MEGABYTE]).unwrap();
+        assert!(now() - start < ms(11_000), "the value was sent twice");
+    });
+}
+
+#[test]
+fn a_node_joins_over_a_link_on_which_a_page_takes_longer_than_its_timeout() {
+    simulate(1, || {
+        let mut cluster = Cluster::of(1, "");
+        client(1).put(b"large", &vec![0; 4 * MEGABYTE]).unwrap();
+        kernel::set_interface(2, Some(Bandwidth(300_000)));
+        cluster.start(2);
+        cluster.settle();
+        cluster.assert_copies(&["large".to_owned()]);
+    });
+}
+
+#[test]
+fn a_node_closes_a_connection_on_which_a_request_only_trickles() {
+    simulate(1, || {
+        Cluster::of(1, "--message-timeout 5");
+        let address = (address_of(1), location(1).port()).into();
+        let mut stream = &TcpStream::connect_timeout(&address, ms(1_000)).unwrap();
+        // This is the start of a `get` with a key of 8 MiB. A fast start must not pay for the rest.
+        stream
+            .write_all(b"\x80\x01\0\x01\0\0\0\x03get\0\0\0\x01\x0b\0\x01\0\x80\0\0")
+            .unwrap();
+        stream.write_all(&vec![0; MEGABYTE]).unwrap();
+        let start = now();
+        while stream.write_all(&[0; 1_000]).is_ok() {
+            assert!(now() - start < ms(12_000), "the connection is still open");
+            sleep(ms(1_000));
+        }
+    });
+}
