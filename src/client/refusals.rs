@@ -40,6 +40,8 @@ impl Refusals {
             failed.retain(|node| !self.tried.contains(node));
             failed.extend_from_slice(&self.tried);
         }
+        // If all nodes have failed, the call must not keep choosing the one that has already kept it waiting.
+        failed.sort_by_key(|node| self.tried.contains(node));
         failed
     }
 

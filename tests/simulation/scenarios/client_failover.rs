@@ -179,7 +179,7 @@ fn a_write_that_every_node_refuses_has_not_taken_effect() {
         // A refusal says nothing about an earlier attempt that got no reply.
         let lost = DelaysCalls("write_many", ms(60_000));
         cluster.spoil(&[kernel::host()], &[1], lost);
-        let error = ring.put(b"a", b"").unwrap_err();
+        let error = within(ms(13_000), || ring.put(b"a", b"").unwrap_err());
         assert!(error.may_have_taken_effect(), "{error}");
         let error = client_of(&[1, 3]).put(b"a", b"").unwrap_err();
         assert!(error.may_have_taken_effect(), "{error}");
