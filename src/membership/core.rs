@@ -120,6 +120,9 @@ pub struct Membership {
     faults: BTreeMap<Location, String>,
     /// The peer that answered this node's latest successful exchange, and when that call was made.
     last_answer: Option<(Location, Duration)>,
+    /// The members to which a call has failed since any call was last answered, with the time of the first
+    /// such failure.
+    unanswered: BTreeMap<Location, Duration>,
     /// The duration of the fastest exchange with the current generation of each member.
     fastest_exchanges: BTreeMap<Location, Duration>,
     /// For each member that was declared gone, its last incarnation and the time until which gossip
@@ -205,6 +208,7 @@ impl Membership {
             out_of_reach: BTreeMap::new(),
             faults: BTreeMap::new(),
             last_answer: None,
+            unanswered: BTreeMap::new(),
             fastest_exchanges: BTreeMap::new(),
             declared_gone: BTreeMap::new(),
             keeps_out_of_reach: false,

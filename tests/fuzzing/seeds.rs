@@ -197,6 +197,13 @@ fn requests() -> Vec<Seed> {
         }),
         request("members", |c| c.members()),
         request("ping_req", |c| c.ping_req(location(9902))),
+        request("health_probe", |c| c.health_probe(vec![0; 12])),
+        request("health_examine", |c| {
+            c.health_examine("other".into(), location(9902), "it is slow".into())
+        }),
+        request("health_verdict", |c| {
+            c.health_verdict(UNIX_MILLIS, "it is slow".into(), true)
+        }),
         request("events", |c| c.events(-1, 1_000)),
         request("get", |c| c.get(key())),
         request("put", |c| c.put(key(), b"value".to_vec())),

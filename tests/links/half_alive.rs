@@ -19,7 +19,7 @@ use crate::common::checker::Workload;
 use crate::common::hosts::Hosts;
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{SETTLE_TIMEOUT, settle};
-use crate::common::{NodeProcess, eventually, run};
+use crate::common::{NodeProcess, SetOnDrop, eventually, run};
 
 /// A store under a checked load. The last node is going to be faulty, and the clients call the others.
 struct Trial {
@@ -167,15 +167,6 @@ fn a_node_whose_syncs_take_two_seconds_is_taken_out_of_service() {
     kill(Pid::from_raw(tracer.id() as i32), Signal::SIGINT).unwrap();
     tracer.wait().unwrap();
     trial.finish();
-}
-
-/// Sets its flag when it is dropped, so that a thread stops even if the test panics.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 #[test]

@@ -58,8 +58,11 @@ fn check_fault(hosts: usize, fault: impl Fn(&Hosts), check: impl Fn(&[NodeProces
         .map(|report| report.reads + report.writes)
         .sum();
     println!("{operations} operations");
-    for report in reports {
-        assert!(report.is_clean(), "{report:#?}");
+    for (report, node) in reports.iter().zip(&nodes) {
+        assert_eq!((report.violations, report.undecided), (0, 0), "{report:#?}");
+        // Only a node whose own links are all bad may go out of service and turn its clients away.
+        let may_refuse = node.at() == nodes[0].at() && node.says("this node is out of service");
+        assert!(report.is_clean() || may_refuse, "{report:#?}");
     }
 }
 

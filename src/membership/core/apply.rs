@@ -29,7 +29,7 @@ impl Membership {
         while let Some(location) = self.timers.pop_due(self.now.monotonic) {
             match self.table.get(&location).cloned() {
                 Some(member) if member.status == Status::Suspect && self.is_unfit_to_judge() => {
-                    let deadline = self.now.monotonic + config::SUSPECT_TIMEOUT;
+                    let deadline = self.now.monotonic + config::PROBE_INTERVAL;
                     self.timers.set(&location, deadline);
                 }
                 Some(member) if member.status == Status::Suspect => {
@@ -157,6 +157,7 @@ impl Membership {
 
     fn remove_from_ring(&mut self, location: &Location, kind: EventKind) {
         self.contacts.remove(location);
+        self.unanswered.remove(location);
         self.urgent.remove(location);
         // The service still calls a member that is leaving, so its detour stays.
         if kind != EventKind::Left {

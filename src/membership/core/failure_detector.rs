@@ -42,6 +42,7 @@
 use std::mem;
 use std::time::Duration;
 
+use super::queries::ONE_WAY_TIME;
 use super::{Contact, IndirectProbe, Membership};
 use crate::location::Location;
 use crate::membership::action::{Call, Failure, Purpose, Request};
@@ -73,6 +74,11 @@ impl Membership {
 
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
+        if self.ring.contains(&call.peer) {
+            self.unanswered
+                .entry(call.peer.clone())
+                .or_insert(self.now.monotonic);
+        }
         match &call.purpose {
             Purpose::PingReq(target) => return self.on_ping_req_reply(target, &call.peer, None),
             Purpose::LegacyNotify => return,
@@ -111,6 +117,9 @@ impl Membership {
         helper: &Location,
         reached: Option<bool>,
     ) {
+        if reached.is_some() {
+            self.unanswered.clear();
+        }
         let Some(probe) = self.indirect_probes.get_mut(target) else {
             return;
         };
@@ -268,7 +277,11 @@ impl Membership {
 
     /// Returns the time from SUSPECT to DOWN for a member that refused the connection.
     fn refused_suspect_timeout(&self, peer: &Location) -> Duration {
-        if self.urgent.contains(peer) {
+        // If several members refuse and none answers, a firewall may be rejecting this node's calls. The others
+        // must get the time to call this node, which would show that they are running.
+        if self.unanswered.len() > 1 {
+            ONE_WAY_TIME
+        } else if self.urgent.contains(peer) {
             config::URGENT_REFUSED_SUSPECT_TIMEOUT
         } else {
             config::REFUSED_SUSPECT_TIMEOUT
@@ -277,6 +290,7 @@ impl Membership {
 
     /// Records that `call` has been answered by the member that was called.
     pub(super) fn record_answer(&mut self, call: &Call) {
+        self.unanswered.clear();
         self.last_answer = Some((call.peer.clone(), call.called_at));
         if self.ring.contains(&call.peer) {
             let duration = self.now.monotonic.saturating_sub(call.called_at);

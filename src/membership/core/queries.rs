@@ -9,7 +9,7 @@ use crate::membership::member::{Member, Status};
 
 /// Other members call a node at least once in this time, and answer at least one of its calls. A node for
 /// which only the former is true can receive connections but cannot open any.
-const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
+pub(super) const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
 
 impl Membership {
     /// Returns the location of this node.
@@ -123,17 +123,19 @@ impl Membership {
     /// Returns true if this node's failed calls say nothing about other members. That is the case while it
     /// is out of service, and while other members reach it although none of its own calls is answered.
     pub(super) fn is_unfit_to_judge(&self) -> bool {
-        let is_one_way = self.last_answer.as_ref().is_some_and(|(_, answered_at)| {
-            // A contact without a digest is a legacy node's answer to this node, and not a call.
-            let mut calls = self
-                .contacts
-                .values()
-                .filter(|contact| contact.digest.is_some());
-            calls.any(|contact| {
-                let is_recent = self.now.monotonic < contact.at + ONE_WAY_TIME;
-                is_recent && contact.at > *answered_at + ONE_WAY_TIME
-            })
-        });
-        is_one_way || self.has_withdrawn()
+        // Calls to one member may fail because of that member. Calls to several members show it sooner.
+        let failing_since = if self.unanswered.len() > 1 {
+            self.unanswered.values().min().copied()
+        } else {
+            self.last_answer.as_ref().map(|(_, at)| *at + ONE_WAY_TIME)
+        };
+        // A contact without a digest is a legacy node's answer to this node, and not a call.
+        let calls = self
+            .contacts
+            .values()
+            .filter(|contact| contact.digest.is_some());
+        let mut recent_calls = calls.filter(|call| self.now.monotonic < call.at + ONE_WAY_TIME);
+        self.has_withdrawn()
+            || failing_since.is_some_and(|since| recent_calls.any(|call| call.at > since))
     }
 }

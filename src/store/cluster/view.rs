@@ -251,9 +251,9 @@ impl View {
     }
 
     /// Pauses like [`pause`](View::pause), counts a retry, and returns true. Returns false without pausing if
-    /// `deadline` has passed or the store has stopped.
+    /// `deadline` has passed, the store has stopped or this node is out of service.
     pub fn pause_until(&self, deadline: Instant) -> bool {
-        if Instant::now() >= deadline || self.is_stopped() {
+        if Instant::now() >= deadline || self.is_stopped() || self.node.is_out_of_service() {
             return false;
         }
         self.pause();

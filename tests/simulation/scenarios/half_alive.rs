@@ -166,6 +166,17 @@ fn the_others_go_on_when_a_node_cannot_open_connections() {
 }
 
 #[test]
+fn a_node_whose_calls_are_all_rejected_declares_no_healthy_node_down() {
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, &format!("{mode} --data"));
+        trial.workload.rush();
+        trial.take_out(Defect::Network(NoOutgoing(Firewall::Rejects)));
+        assert!(!has_logged(trial.bad, "it is down"));
+        trial.finish();
+    });
+}
+
+#[test]
 fn the_others_go_on_when_a_node_loses_its_address() {
     assert_survives(
         Defect::Network(LostAddress),
