@@ -85,6 +85,10 @@ impl BindOptions {
 /// A bound port of this host, with the location that is advertised for it.
 pub struct Endpoint {
     location: Location,
+    /// The IP address in `location`.
+    advertised: IpAddr,
+    /// The addresses that the server listens on.
+    listened: Vec<IpAddr>,
     dialer: Dialer,
     shutdown: Shutdown,
     server_handle: ServerHandle,
@@ -123,6 +127,8 @@ impl Endpoint {
         }
         Ok(Endpoint {
             location,
+            advertised: address,
+            listened: listen,
             dialer: Dialer::new(identity.clone()),
             shutdown: Shutdown::new(),
             server_handle: server.handle(),
@@ -134,6 +140,43 @@ impl Endpoint {
     /// Returns the advertised location.
     pub fn location(&self) -> &Location {
         &self.location
+    }
+
+    /// Returns true if a call from this host to `socket` reaches this service. Another process may listen
+    /// on the same port at another address of the host, such as another loopback address.
+    pub(crate) fn is_reached_at(&self, socket: SocketAddr) -> bool {
+        let ip = socket.ip();
+        let is_on_host = || ip.is_loopback() || address_towards(&socket.into()) == Some(ip);
+        let covers =
+            |listened: &IpAddr| *listened == ip || listened.is_unspecified() && is_on_host();
+        socket.port() == self.location.port()
+            && (ip == self.advertised || self.listened.iter().any(covers))
+    }
+
+    /// Returns true if `name` is the name of this host, and `socket` is a loopback address that stands
+    /// for this service. Many systems resolve their own name to 127.0.1.1, where nothing listens.
+    pub(crate) fn is_host_alias(&self, name: &str, socket: SocketAddr) -> bool {
+        let is_name_of_host = |host: String| {
+            let first_label = |name: &str| name.split('.').next().map(str::to_lowercase);
+            first_label(name) == first_label(&host)
+        };
+        // A service that was given its own loopback address shares the host with other services.
+        let shares_host = self.advertised.is_loopback() && self.advertised != Ipv4Addr::LOCALHOST;
+        socket.ip().is_loopback()
+            && socket.port() == self.location.port()
+            && !shares_host
+            && host_name().is_some_and(is_name_of_host)
+    }
+
+    /// Returns true if the advertised address is an IPv4 address.
+    pub(crate) fn advertises_ipv4(&self) -> bool {
+        self.advertised.is_ipv4()
+    }
+
+    /// Returns true if the service is bound to exactly the address that it advertises, which proves that
+    /// no other process answers there.
+    pub(crate) fn holds_address(&self) -> bool {
+        self.listened.contains(&self.advertised)
     }
 
     /// Returns a dialer that calls peers with the service's TLS identity.
@@ -259,11 +302,16 @@ pub(crate) fn is_own_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
+/// Returns the name of this host. It is known only on Linux.
+fn host_name() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(name.trim().to_owned())
+}
+
 /// Returns a local IPv4 address that the host name resolves to. Loopback addresses are skipped, because
 /// many systems resolve their own name to 127.0.1.1.
 fn host_name_address() -> Option<IpAddr> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    let sockets = (name.trim(), 0).to_socket_addrs().ok()?;
+    let sockets = (host_name()?, 0).to_socket_addrs().ok()?;
     sockets
         .map(|socket| socket.ip())
         .find(|ip| ip.is_ipv4() && !ip.is_loopback() && is_own_address(*ip))
@@ -290,6 +338,21 @@ mod tests {
         let mut options = BindOptions::at(0..=0);
         options.advertise = Some("192.0.2.1".parse().unwrap());
         assert!(matches!(Endpoint::bind(&options), Err(Error::Bind(..))));
+    }
+
+    #[test]
+    fn a_service_is_reached_only_at_the_addresses_that_it_listens_on() {
+        let mut options = BindOptions::at(0..=0);
+        options.bind = Some(Ipv4Addr::LOCALHOST.into());
+        let endpoint = Endpoint::bind(&options).unwrap();
+        let port = endpoint.location().port();
+        let at = |ip: [u8; 4]| SocketAddr::from((ip, port));
+        assert!(endpoint.is_reached_at(at([127, 0, 0, 1])));
+        assert!(!endpoint.is_reached_at(at([127, 0, 1, 1])));
+        assert!(!endpoint.is_host_alias("another-host", at([127, 0, 1, 1])));
+        if let Some(name) = host_name() {
+            assert!(endpoint.is_host_alias(&name, at([127, 0, 1, 1])));
+        }
     }
 
     #[test]

@@ -277,6 +277,10 @@ fn bind_message(at: &Location, error: &io::Error) -> String {
         io::ErrorKind::AddrInUse => {
             format!("the address {at} is in use; choose another port")
         }
+        io::ErrorKind::AddrNotAvailable => format!(
+            "cannot listen on {at}: {error}; either the network interface is not up yet, or the address \
+             does not belong to this host"
+        ),
         _ => format!("cannot listen on {at}: {error}"),
     }
 }

@@ -304,6 +304,10 @@ struct NodeStats {
     35: optional list<string> tls_warnings,
     /** If the node has reached its memory limit, the reason with which it refuses writes. */
     36: optional string full_memory,
+    /** The random id in the node's data directory, if it has one. A copy of the directory has the same id. */
+    37: optional i64 node_id,
+    /** For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays. */
+    38: optional i64 node_age,
 }
 
 /** What one node holds for a key. */

@@ -35,6 +35,7 @@ use common::CommonOptions;
 pub use exit::{Undo, keeps_waiting, undo_at_end};
 pub(crate) use exit::{end_with_reader, say_if_interrupted};
 pub use limits::LimitOptions;
+pub(crate) use options::network_name;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
@@ -67,7 +68,8 @@ macro_rules! node_statuses {
             "Signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP make the node leave the cluster gracefully. A \
              second signal, sent at least half a second later, makes the process exit immediately.\n\n\
              Exit status: 0 if the node left gracefully; 2 if the arguments are invalid or the port is in \
-             use; 3 if no suitable peer can be reached; 4 if the host or the process ran out of a resource",
+             use; 3 if no suitable peer can be reached; 4 if the host does not have the address to \
+             listen on or ran out of a resource",
             $failed,
             "; 130 if a second signal forced the exit."
         )
@@ -304,6 +306,8 @@ pub fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
 /// Returns the exit status for an error.
 pub fn status(error: &Error) -> ExitCode {
     ExitCode::from(match error {
+        // The address may be assigned to the host a moment later, so a service manager must try again.
+        Error::Bind(_, e) if e.kind() == io::ErrorKind::AddrNotAvailable => FAILED,
         Error::BadLocation(_) | Error::Bind(..) | Error::Usage(_) => 2,
         Error::Unresolved(..)
         | Error::Refused(..)

@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::log::info;
+use ::log::{info, warn};
 use clap::Args;
 
 use super::arguments::is_set;
@@ -72,13 +72,16 @@ pub struct NodeOptions {
     /// Address of a node in the cluster to join [default: look for a node on this host]
     ///
     /// The port defaults to 9900. You can list several peers, as in A,B:9901, and the node joins through
-    /// the first peer that answers. All nodes can use the same list, because a node skips its own address.
-    /// If several new nodes are waiting for each other, the node whose address sorts first starts the
-    /// cluster.
+    /// the first peer that answers. Every address of a host name counts as a peer. All nodes can use the same
+    /// list, because a node skips its own address. If several new nodes are waiting for each other, the node
+    /// whose address sorts first starts the cluster.
     #[arg(short = 'h', long = "host", value_name = "PEER", value_delimiter = ',', env = PEERS, value_parser = peer)]
     peers: Vec<Location>,
 
     /// Start a new cluster without looking for a peer
+    ///
+    /// Give this option to only one node of a cluster. A store node whose data directory already belongs to a
+    /// cluster returns to that cluster instead.
     #[arg(long)]
     bootstrap: bool,
 
@@ -281,6 +284,12 @@ impl NodeOptions {
     /// cluster.
     pub fn peers(&self, node: &Node) -> Vec<Location> {
         if self.bootstrap {
+            if !self.peers.is_empty() {
+                warn!(
+                    "--bootstrap ignores the peers in {PEERS}; each new node that has this option starts a \
+                     separate cluster"
+                );
+            }
             return vec![node.location().clone()];
         }
         // A loopback node without peers need not wait, because it finds local members by scanning ports.
@@ -340,7 +349,7 @@ fn http_address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Validates a cluster name.
-fn network_name(text: &str) -> Result<String, String> {
+pub(crate) fn network_name(text: &str) -> Result<String, String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=64).contains(&text.len()) && text.bytes().all(is_plain) {
         return Ok(text.to_owned());

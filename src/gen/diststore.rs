@@ -1833,6 +1833,10 @@ pub struct NodeStats {
   pub tls_warnings: Option<Vec<String>>,
   /// If the node has reached its memory limit, the reason with which it refuses writes.
   pub full_memory: Option<String>,
+  /// The random id in the node's data directory, if it has one. A copy of the directory has the same id.
+  pub node_id: Option<i64>,
+  /// For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays.
+  pub node_age: Option<i64>,
 }
 
 impl NodeStats {
@@ -1862,6 +1866,8 @@ impl NodeStats {
       certificate_expires_at: None,
       tls_warnings: None,
       full_memory: None,
+      node_id: None,
+      node_age: None,
     }
   }
 }
@@ -1893,6 +1899,8 @@ impl TSerializable for NodeStats {
     let mut f_34: Option<i64> = None;
     let mut f_35: Option<Vec<String>> = None;
     let mut f_36: Option<String> = None;
+    let mut f_37: Option<i64> = None;
+    let mut f_38: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2033,6 +2041,14 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_string()?;
           f_36 = Some(val);
         },
+        37 => {
+          let val = i_prot.read_i64()?;
+          f_37 = Some(val);
+        },
+        38 => {
+          let val = i_prot.read_i64()?;
+          f_38 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2065,6 +2081,8 @@ impl TSerializable for NodeStats {
       certificate_expires_at: f_34,
       tls_warnings: f_35,
       full_memory: f_36,
+      node_id: f_37,
+      node_age: f_38,
     };
     Ok(ret)
   }
@@ -2216,6 +2234,16 @@ impl TSerializable for NodeStats {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.node_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 37))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.node_age {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 38))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2248,6 +2276,8 @@ impl Default for NodeStats {
       certificate_expires_at: Some(0),
       tls_warnings: Some(Vec::new()),
       full_memory: Some("".to_owned()),
+      node_id: Some(0),
+      node_age: Some(0),
     }
   }
 }

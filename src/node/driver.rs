@@ -28,6 +28,10 @@ impl Node {
         state.has_started = true;
         state.membership.begin(self.shared.now());
         state.new_events.retain(is_change);
+        // The driver publishes only when there are events, so nobody must wait for the discarded ones.
+        if state.new_events.is_empty() {
+            state.published = state.collected;
+        }
         drop(state);
         let (driver, events) = (self.clone(), self.clone());
         let thread = |name: &str| thread::Builder::new().name(name.into());

@@ -181,8 +181,7 @@ impl Node {
         loop {
             // Resolve the names in every round, because a name may only resolve once its host has
             // started.
-            let (mut others, unresolved) = resolve(peers);
-            others.retain(|peer| !self.is_own(peer));
+            let (others, unresolved) = self.resolve_peers(peers);
             if others.is_empty() && unresolved.is_none() {
                 return Ok(None);
             }
@@ -298,6 +297,7 @@ impl Node {
         if !self.read(|membership| membership.fits_network(&gossip.network)) {
             return Err(wrong_network(peer, &gossip.network, &network));
         }
+        self.check_address_is_free(&gossip)?;
         let (named, address) = (&gossip.sender, peer.address());
         if !is_loopback(peer) && is_loopback(named) && !ip(peer).is_some_and(is_own_address) {
             return Err(Error::NoPeer(format!(
@@ -309,23 +309,19 @@ impl Node {
         Ok(Some(gossip))
     }
 
-    /// Returns true if `other` is this node's location, or a loopback address with this node's port.
-    fn is_own(&self, other: &Location) -> bool {
-        let own = self.location();
-        let is_own_host = is_loopback(other) || other.address() == own.address();
-        is_own_host && other.port() == own.port()
-    }
-
-    /// Adds seeds, which the node keeps calling until they are members. May block while host names are
-    /// resolved. A background thread retries names that do not resolve yet, until the node shuts down.
+    /// Adds seeds, which the node keeps calling until they are members. Call this before the node
+    /// joins. May block while host names are resolved. A background thread retries names that do not
+    /// resolve yet, until the node shuts down.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
     pub(crate) fn add_seeds(&self, mut peers: Vec<Location>) -> io::Result<()> {
+        // The time since the node was created went into loading and checking its data. It was no pause.
+        self.decide(|membership, now| membership.begin(now));
         let node = self.clone();
         let mut add_resolved = move || {
             peers.retain(|peer| {
-                let (resolved, failure) = resolve(slice::from_ref(peer));
+                let (resolved, failure) = node.resolve_peers(slice::from_ref(peer));
                 for peer in resolved {
                     node.decide(|membership, now| membership.seed(now, peer));
                 }
@@ -375,21 +371,6 @@ impl Node {
             self.shared.changed.wait_for(&mut state, poll);
         }
     }
-}
-
-/// Resolves the peers to IP addresses. Also returns the error for one peer that did not resolve, if
-/// any.
-fn resolve(peers: &[Location]) -> (Vec<Location>, Option<Error>) {
-    let (mut resolved, mut failure) = (Vec::new(), None);
-    for peer in peers {
-        let missing = || io::ErrorKind::NotFound.into();
-        let sockets = peer.resolve();
-        match sockets.and_then(|all| all.first().copied().ok_or_else(missing)) {
-            Ok(socket) => resolved.push(Location::from(socket)),
-            Err(e) => failure = Some(Error::Unresolved(peer.clone(), e)),
-        }
-    }
-    (resolved, failure)
 }
 
 /// The IP address of a location.

@@ -18,6 +18,7 @@
 //! replaces after each change.
 
 mod activity;
+mod addresses;
 mod callback;
 mod calls;
 mod clock;

@@ -14,7 +14,7 @@ use crate::store::handler::{SERVICE, StoreHandler};
 use crate::store::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
 use crate::store::store::Store;
 use clap::Parser;
-use log::warn;
+use log::{info, warn};
 
 /// The number of ports that the node tries, from 9900 upward. The legacy `storeserver` tries as many.
 const PORTS: u16 = 25;
@@ -29,7 +29,8 @@ struct Options {
     /// Number of replicas of each key [default: the cluster's setting, or 3 for a new cluster]
     ///
     /// All nodes in a cluster use the same number. With 1 replica, keys are placed on the same nodes as in
-    /// a cluster of legacy nodes (the Python program of 2009).
+    /// a cluster of legacy nodes (the Python program of 2009). To change the number in a cluster that uses
+    /// --data, stop all nodes and start them all with the new number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     replicas: Option<u16>,
 
@@ -39,7 +40,7 @@ struct Options {
     /// overwritten by the other side when the partition heals. With `stop`, only a side with a majority of
     /// the members keeps serving, so a partition never causes an acknowledged write to be rolled back. A
     /// side with exactly half of the members, or fewer, refuses reads and writes. All nodes in a cluster
-    /// use the same setting.
+    /// use the same setting, which you can change in the same way as --replicas.
     #[arg(long, value_name = "WHAT", value_parser = ["continue", "stop"])]
     on_split: Option<String>,
 
@@ -47,7 +48,8 @@ struct Options {
     ///
     /// Each node needs its own directory, and creates it if necessary. A write is acknowledged once it is on
     /// disk at every replica of the key. A node that restarts with the same directory keeps its identity,
-    /// even if its address has changed.
+    /// even if its address has changed. A copy of the directory joins the cluster only if it has taken the
+    /// original's place or -h names a member, and never while the original node is running.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 
@@ -66,6 +68,16 @@ struct Options {
     /// values written in the meantime replace the old values on that member.
     #[arg(long, requires = "data")]
     force_bootstrap: bool,
+
+    /// Open a copy of a data directory as a separate cluster with this name
+    ///
+    /// Use this option to inspect a backup or to rehearse a restore. The directory permanently becomes part of
+    /// the new cluster, and the node never contacts the original cluster. Without -h, the node at once serves
+    /// the keys in this one directory. To restore the directories of several nodes, start them all with the
+    /// same name and the same -h list. The option has no effect once the directory belongs to the new cluster.
+    #[arg(long, value_name = "NAME", requires = "data", conflicts_with = "network",
+        value_parser = cli::network_name)]
+    restore_as: Option<String>,
 
     /// Maximum size of a key
     #[arg(long, value_name = "BYTES", default_value_t = MAX_KEY as u32, help_heading = "Limits",
@@ -124,7 +136,16 @@ fn run(
         _ => SyncMode::Always,
     };
     let open = |path| open(path, sync, bind.network.as_deref());
-    let directory = options.data.as_deref().map(open).transpose()?;
+    let mut directory = options.data.as_deref().map(open).transpose()?;
+    let mut is_forced = options.force_bootstrap;
+    if let (Some(directory), Some(name)) = (&mut directory, &options.restore_as)
+        && directory.assign_to(&format!("{SERVICE}/{name}"))?
+    {
+        let path = directory.path().display();
+        info!("opening {path} as a node of the separate cluster {name}");
+        // Without a peer, no other directory of the backup can turn up.
+        is_forced |= bind.peer.is_none();
+    }
     let state = directory.as_ref().and_then(Directory::state);
     let is_recovered = state.is_some();
     if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
@@ -147,7 +168,7 @@ fn run(
         store.require_stop_on_split(choice == "stop");
     }
     if let Some(directory) = directory {
-        store.use_directory(directory, options.force_bootstrap)?;
+        store.use_directory(directory, is_forced)?;
     }
     #[cfg(feature = "testing")]
     store.delay_pages(std::time::Duration::from_millis(options.page_delay));

@@ -77,7 +77,8 @@ struct Options {
     ///
     /// Use this option only if the member will never return with its data, for example because its host
     /// was removed. Until you declare the member gone, the cluster assumes that the member may still be
-    /// running on the other side of a network partition.
+    /// running on the other side of a network partition. A member that is `down` needs this only while the
+    /// last line starts with `split`.
     #[arg(long, value_name = "HOST:PORT")]
     declare_gone: Option<Location>,
 
@@ -97,9 +98,8 @@ pub fn main() -> ExitCode {
         if let Some(gone) = &options.declare_gone {
             let (dialer, peer) = options.client.store_peer()?;
             if StoreStatus::declare_gone(&dialer, &peer, gone)? == 0 {
-                let why = "is not out of reach: no node lists it as a member that is down but may still \
-                           be running, so there is nothing to declare";
-                return Err(Error::Usage(format!("{gone} {why}")));
+                let status = StoreStatus::ask_once(&dialer, &peer, None)?;
+                return Err(nothing_to_declare(&status, gone));
             }
         }
         if options.watch || options.explain.is_some() {
@@ -108,6 +108,31 @@ pub fn main() -> ExitCode {
         let status = options.status()?;
         cli::print_status(options.json, &status.json(), &status.table())?;
         Ok(ExitCode::from(u8::from(!status.is_safe())))
+    })
+}
+
+/// Returns the error that explains why no node has accepted the declaration that `gone` is gone.
+fn nothing_to_declare(status: &StoreStatus, gone: &Location) -> Error {
+    Error::Usage(if status.out_of_service().contains_key(gone.name()) {
+        format!(
+            "there is no need to declare {gone} gone, because the cluster has taken it out of service and does \
+             not wait for it"
+        )
+    } else if status.down.contains(gone) {
+        format!(
+            "there is no need to declare {gone} gone, because the cluster already knows that its process has \
+             exited and does not wait for it. Its row stays in the table as `down` for a day"
+        )
+    } else if status.nodes.iter().any(|node| node.location == *gone) {
+        format!(
+            "{gone} is not out of reach, because the cluster lists it as running; if it has just failed, try \
+             again when the table shows it as `down`"
+        )
+    } else {
+        format!(
+            "{gone} is not out of reach, because it is not a member or has already been removed; check the \
+             address in the table that storestatus prints"
+        )
     })
 }
 

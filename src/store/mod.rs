@@ -27,6 +27,7 @@
 //! | `threads` | Runs the loops of the store's background threads. |
 //! | `store` | Creates the parts and connects them. |
 //! | `reading`, `moving`, `restart` | Serve reads and listings, transfer keys between nodes, and restart from disk. |
+//! | `identity` | Refuses a second process of one node, and a copied data directory that would join by accident. |
 //! | `writing` | Forwards a write to its primary, assigns its version there, and deletes expired values. |
 //! | `replication` | Sends a write to all replicas, and completes it if its primary dies. |
 //! | `dedup` | Recognizes a retried write, so that it is not executed twice. |
@@ -49,6 +50,7 @@ pub mod dedup;
 #[doc(hidden)]
 pub mod durable;
 pub mod handler;
+mod identity;
 mod legacy;
 pub mod limits;
 mod lookup;

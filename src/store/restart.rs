@@ -23,6 +23,7 @@ use super::consensus::{Consensus, PromiseFile};
 use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::{Directory, State};
 use super::durable::row::{Change, Stored};
+use super::identity::Claim;
 use super::partitions::guard::PartitionGuard;
 use super::placement::{Key, Placement};
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
@@ -33,7 +34,7 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::parallel::parallel_map;
 use crate::plural::counted;
-use crate::sys::Instant;
+use crate::sys::{Instant, random_bits};
 
 /// The maximum age, in milliseconds, of a write whose id is recovered from disk. The ids are needed to
 /// recognize retries. Clients stop retrying well before this age, so older ids are useless.
@@ -50,6 +51,8 @@ pub(crate) struct Restart {
     dedup: Arc<Deduplicator>,
     consensus: Arc<Consensus>,
     directory: Option<Directory>,
+    /// Set together with `directory`.
+    claim: Option<Claim>,
     /// The addresses at which to look for the cluster: the members that this node knew before it stopped, and
     /// the peers that it was started with.
     seeds: OnceLock<BTreeSet<Location>>,
@@ -70,13 +73,18 @@ impl Restart {
             dedup: dedup.clone(),
             consensus: consensus.clone(),
             directory: None,
+            claim: None,
             seeds: OnceLock::new(),
         }
     }
 
     /// Loads the entries in `directory`, and stores all later changes there. This must be called before the
     /// node joins. `is_forced` is true if the node was started with `--force-bootstrap`.
-    pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
+    pub fn use_directory(
+        &mut self,
+        mut directory: Directory,
+        is_forced: bool,
+    ) -> Result<(), Error> {
         let began = Instant::now();
         let path = directory.path().display();
         self.resume_time(&directory);
@@ -103,14 +111,25 @@ impl Restart {
             self.view.rebalance().agree_on(replicas, stops_on_split);
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
+        let state = directory.state();
+        // Votes from before a change to `--on-split continue` are out of date if the mode is changed back.
+        if state.is_some_and(|state| !state.stops_on_split) {
+            promises.forget();
+        }
         promises.ignore_if_outdated(&saved.processes);
+        let replicas = state.map(|state| state.replicas);
+        // A directory of an earlier release has no node id. Its voter id takes that role if there is one,
+        // because all copies of the directory share it.
+        let voter = state.and_then(|state| promises.voter(&state.network));
+        let new_id = || voter.unwrap_or_else(|| random_bits() as u64);
+        self.claim = Some(Claim::new(&mut directory, &self.view.node, new_id));
         // A sync makes the storage engine check its free space. On a full disk the engine then releases the
         // space that it holds in reserve, which makes room for the promise file.
         promises.on_full_disk(move || _ = storage.disk().sync());
         self.consensus.use_file(promises, is_forced);
         if is_forced {
             warn!(
-                "--force-bootstrap is set, so this node will not wait for missing members. Keys that only \
+                "this node will not wait for missing members (see --force-bootstrap). Keys that only \
                  they hold will be missing, and a write that they acknowledged is lost if its key is \
                  written again before they return"
             );
@@ -118,9 +137,15 @@ impl Restart {
         let at = directory.used_at();
         let used = Used { is_forced, at };
         self.view.rebalance().use_storage(saved, used);
+        self.view.rebalance().set_saved_replicas(replicas);
         self.storage.attach(&directory, recovered)?;
         self.directory = Some(directory);
         Ok(())
+    }
+
+    /// Returns this process's claim to be the node of its data directory, if it has a directory.
+    pub fn claim(&self) -> Option<&Claim> {
+        self.claim.as_ref()
     }
 
     /// Resumes the cluster's clock from the latest time recorded in the directory. Versions and generations
@@ -154,48 +179,26 @@ impl Restart {
     /// called before the node joins. It does nothing if the node has no data directory.
     ///
     /// # Errors
-    /// Returns [`Error::Data`] if a peer belongs to a different cluster than the data directory does, and
-    /// [`Error::Io`] if a thread cannot be started.
+    /// Fails as [`Claim::check`] does, and returns [`Error::Io`] if a thread cannot be started.
     pub fn find_members(&self, peers: &[Location]) -> Result<(), Error> {
-        let Some(directory) = &self.directory else {
+        let Some(claim) = &self.claim else {
             return Ok(());
         };
-        let own = directory.state().map(|state| &state.network);
-        let others = peers
-            .iter()
-            .filter(|peer| *peer != self.view.node.location());
-        for peer in others.clone() {
-            // Joining another cluster would remove this directory's keys, because that cluster does not have
-            // them. Only names that contain a slash are compared, because the slash introduces the cluster's
-            // id. A name without an id does not identify a cluster.
-            if let Some(found) = self.view.node.network_of(peer)
-                && found.contains('/')
-                && let Some(own) = own
-                && found != *own
-            {
-                let path = directory.path().display();
-                return Err(Error::Data(format!(
-                    "the data directory {path} belongs to the cluster {own}, but the peer {peer} is in the \
-                     cluster {found}; use another peer or another data directory"
-                )));
-            }
-        }
-        let saved = self.saved_placement();
+        let mut seeds = BTreeSet::new();
         if self.is_returning() {
+            let is_forced = self.view.rebalance().is_forced();
+            seeds = claim.check(&self.view.node, peers, is_forced)?;
             self.view.node.set_returning();
-            if saved.is_none() {
+            if self.saved_placement().is_none() {
                 info!(
                     "this node exited during its first join and knows no members, so it is waiting for a \
                      member to contact it; name a member with -h, or see --force-bootstrap"
                 );
             }
         }
-        let known = saved.iter().flat_map(|placement| placement.members());
-        let known = known.map(|node| &node.location);
-        let known = known.filter(|peer| *peer != self.view.node.location());
-        let seeds = self
-            .seeds
-            .get_or_init(|| known.chain(others).cloned().collect());
+        seeds.extend(peers.iter().cloned());
+        seeds.remove(self.view.node.location());
+        let seeds = self.seeds.get_or_init(|| seeds);
         let seeds = seeds.iter().cloned().collect();
         self.view.node.add_seeds(seeds).map_err(Error::Io)
     }
@@ -208,7 +211,8 @@ impl Restart {
         // running members. Otherwise it would serve possibly stale entries alone, next to the real cluster.
         let mut seeds = Vec::new();
         if is_forced && let Some(known) = self.seeds.get() {
-            seeds.extend(known);
+            let known: Vec<Location> = known.iter().cloned().collect();
+            (seeds, _) = self.view.node.resolve_peers(&known);
         }
         parallel_map(&seeds, PARALLEL, |seed| {
             self.view.node.push_pull(seed).is_ok()

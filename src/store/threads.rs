@@ -26,7 +26,7 @@ const EXPIRY_PAUSE: Duration = Duration::from_millis(500);
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
 
-const THREADS: [(&str, Run); 8] = [
+const THREADS: [(&str, Run); 9] = [
     ("status", |store| store.exchange.run()),
     ("mover", move_keys),
     ("stalled writes", |store| {
@@ -39,6 +39,11 @@ const THREADS: [(&str, Run); 8] = [
     }),
     ("consensus", |store| store.consensus.run()),
     ("confirmations", |store| store.confirmations.run()),
+    ("identity", |store| {
+        if let Some(claim) = store.restart.claim() {
+            claim.watch_members(&store.view, &store.peers);
+        }
+    }),
 ];
 
 /// The handles of the running threads. The lock is only held to add a handle or to take them all.

@@ -140,6 +140,30 @@ fn the_first_of_several_peers_that_answers_is_joined_and_called() {
 }
 
 #[test]
+fn another_loopback_address_with_the_same_port_is_a_peer_and_localhost_is_not() {
+    long_test!();
+    let port = free_port();
+    let start = |address: &str, peer: &str| {
+        let peer = format!("{peer}:{port}");
+        let options = ["--bind", address, "-p", &port, "-h", &peer];
+        NodeProcess::spawn("location", &options)
+    };
+    let mut first = start("127.0.0.1", "localhost");
+    first.wait_until_it_serves();
+    let mut second = start("127.0.0.2", "127.0.0.1");
+    second.wait_until_it_serves();
+    wait_for_members(&first, vec![first.at(), second.at()]);
+}
+
+/// systemd does not restart a node that exits with status 2.
+#[test]
+fn an_address_that_the_host_does_not_have_yet_is_no_usage_error() {
+    let (code, stderr) = ended(&run("storeserver", &["--bootstrap", "--bind", "192.0.2.1"]));
+    assert_eq!(code, Some(4), "{stderr}");
+    assert!(stderr.contains("is not up yet"), "{stderr}");
+}
+
+#[test]
 fn a_node_that_joins_over_ipv6_loopback_advertises_it() {
     if TcpListener::bind("[::1]:0").is_err() {
         eprintln!("skipped: this host has no IPv6 loopback address");

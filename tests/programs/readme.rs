@@ -83,6 +83,17 @@ fn the_commands_that_spread_work_print_what_the_guide_shows() {
 }
 
 #[test]
+fn the_restore_drill_prints_what_the_guide_shows() {
+    long_test!();
+    let installed = |command: &str| {
+        let is_program = command.starts_with("store");
+        let directory = if is_program { "target/debug/" } else { "" };
+        typed_slowly(&format!("{directory}{command}"))
+    };
+    run_page("src/guide/backup.md", 11, installed);
+}
+
+#[test]
 fn the_commands_of_the_tls_page_print_what_it_shows() {
     example("certificates");
     run_page("src/guide/tls.md", 25, typed_slowly);

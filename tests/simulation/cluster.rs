@@ -258,6 +258,24 @@ impl Cluster {
         let _ = fs::rename(directory(from), directory(to));
     }
 
+    /// Copies the data directory of a host to another host, which has no running node.
+    pub fn copy_disk(&mut self, from: Host, to: Host) {
+        info!("copies the data directory of .{from} to .{to}");
+        self.rows.insert(to, Arc::new(self.rows[&from].copy()));
+        // The files are copied before the old directory is removed, so that its inode is not reused.
+        fs::create_dir("copy").unwrap();
+        for file in fs::read_dir(directory(from)).unwrap().map(Result::unwrap) {
+            fs::copy(file.path(), PathBuf::from("copy").join(file.file_name())).unwrap();
+        }
+        let _ = fs::remove_dir_all(directory(to));
+        fs::rename("copy", directory(to)).unwrap();
+    }
+
+    /// Replaces the options that every node gets from now on.
+    pub fn set_options(&mut self, options: &str) {
+        self.options = options.into();
+    }
+
     /// Spoils the links from some hosts to others.
     pub fn spoil(&self, from: &[Host], to: &[Host], link: Link) {
         info!("from {from:?} to {to:?}: {link:?}");

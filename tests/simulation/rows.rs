@@ -16,7 +16,7 @@ pub struct Rows {
     contents: Mutex<Contents>,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct Contents {
     synced: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Batches in the kernel's cache.
@@ -37,6 +37,14 @@ impl Contents {
 impl Rows {
     fn contents(&self) -> MutexGuard<'_, Contents> {
         self.contents.lock().unwrap()
+    }
+
+    /// Returns the same rows on a new disk.
+    pub fn copy(&self) -> Rows {
+        Rows {
+            disk: Arc::default(),
+            contents: Mutex::new(self.contents().clone()),
+        }
     }
 
     /// Of the batches that were not synced, some of the first ones stay. A torn one counts as none.

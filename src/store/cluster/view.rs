@@ -295,6 +295,12 @@ impl View {
         self.node.endpoint().shutdown().request();
     }
 
+    /// Makes the node leave the cluster gracefully, and then exit with the error `why`.
+    pub fn leave_because(&self, why: Error) {
+        self.failure.lock().get_or_insert(why);
+        self.node.endpoint().shutdown().request();
+    }
+
     /// Takes the error that forced the store to shut down, if there was one.
     pub fn failure(&self) -> Option<Error> {
         let disk_failure = || self.storage.disk().failure().cloned().map(Error::Data);

@@ -12,6 +12,7 @@ use log::warn;
 use md5::{Digest, Md5};
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TSerializable};
 
+use super::configuration::Voter;
 use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::diststore as wire;
@@ -84,6 +85,16 @@ impl PromiseFile {
     pub(super) fn promises(&self, network: &str) -> Option<&Promises> {
         let (promises, made_in) = self.saved.as_ref()?;
         (made_in == network).then_some(promises)
+    }
+
+    /// Returns the id under which the node has voted in the cluster named `network`, if it has.
+    pub(crate) fn voter(&self, network: &str) -> Option<Voter> {
+        Some(self.promises(network)?.voter)
+    }
+
+    /// Ignores the saved promises, so that the node votes under a new id.
+    pub(crate) fn forget(&mut self) {
+        self.saved = None;
     }
 
     /// Makes `promises` durable, which blocks for two syncs. Does nothing if they are already saved.

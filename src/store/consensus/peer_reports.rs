@@ -84,6 +84,13 @@ impl PeerReports {
         self.0.get(&voter).map(|peer| &peer.report)
     }
 
+    /// Returns the latest report of `voter`, if this node or the relay heard from it in the last `SILENCE_MS`.
+    pub fn recent_report_of(&self, now: u64, voter: Voter) -> Option<&Report> {
+        let peer = self.0.get(&voter)?;
+        let heard_at = peer.called_at.max(peer.replied_at).max(peer.relayed_at)?;
+        (now < heard_at + SILENCE_MS).then_some(&peer.report)
+    }
+
     pub fn reports(&self) -> impl Iterator<Item = &Report> {
         self.0.values().map(|peer| &peer.report)
     }

@@ -3,7 +3,7 @@
 //! | File | Contents |
 //! |---|---|
 //! | `lock` | Locked by the process that uses the directory. Records when the node was last settled. |
-//! | `node.json` | The format, the cluster, and the node's role in it ([`Saved`]). Replaced atomically. |
+//! | `node.json` | The format, the cluster, the node's identity and its role ([`Saved`]). Replaced atomically. |
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
@@ -28,6 +28,7 @@ use serde_json::{Value, json};
 
 use super::damage::damaged;
 use super::engine::{Engine, Fjall, MEMTABLE, SyncMode};
+use super::identity::{Identity, Origin, origin_without_identity};
 use crate::error::Error;
 use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
@@ -47,6 +48,9 @@ pub struct Directory {
     engine: Arc<dyn Engine>,
     sync: SyncMode,
     state: Option<State>,
+    /// The identity that is saved with the state. Earlier releases save none.
+    identity: Option<Identity>,
+    origin: Origin,
     lock: File,
     used_at: Option<i64>,
     skew: i64,
@@ -128,6 +132,12 @@ impl Directory {
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
             Err(e) => return Err(failed(e)),
         };
+        let (stored, identity) = stored.unzip();
+        let (identity, used_at, skew) = (identity.flatten(), used_at.ok(), skew.unwrap_or(0));
+        let origin = match &identity {
+            Some(identity) => identity.origin_of(path),
+            None => origin_without_identity(&lock, used_at.map(|at| at.saturating_add(skew))),
+        };
         if let (Some(state), Some(wanted)) = (&stored, network) {
             let network = &state.network;
             if network.split_once('/').is_none_or(|(_, id)| id != wanted) {
@@ -145,9 +155,11 @@ impl Directory {
             path: path.to_owned(),
             sync,
             state: stored.map(|state| State { sync, ..state }),
+            identity,
+            origin,
             lock,
-            used_at: used_at.ok(),
-            skew: skew.unwrap_or(0),
+            used_at,
+            skew,
         };
         // Save a new sync mode before anything is written in that mode. Recovery relies on the saved mode to
         // know which batches a power cut may have torn.
@@ -176,6 +188,42 @@ impl Directory {
     /// Returns the state that was saved before the node last stopped, or `None` if the directory is new.
     pub fn state(&self) -> Option<&State> {
         self.state.as_ref()
+    }
+
+    /// Returns the identity of the directory's node, unless the directory is new or from an earlier release.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    /// Returns how this directory relates to the directory in which its state was saved.
+    pub(crate) fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Sets the node id and the address that are saved with every later state.
+    pub(crate) fn set_identity(&mut self, node: u64, address: Location) {
+        self.identity = Some(Identity::new(node, address, &self.path));
+    }
+
+    /// Assigns the directory to the cluster named `network`, in which it is a new node. The change becomes
+    /// permanent when the node next saves its state. Returns false if the directory already belongs to that
+    /// cluster.
+    ///
+    /// # Errors
+    /// Returns [`Error::Data`] if the directory has no saved state.
+    pub(crate) fn assign_to(&mut self, network: &str) -> Result<bool, Error> {
+        let Some(state) = &mut self.state else {
+            return Err(Error::Data(format!(
+                "there is nothing to restore in {}, because it has no file {STATE}; check the path",
+                self.path.display()
+            )));
+        };
+        if state.network == network {
+            return Ok(false);
+        }
+        state.network = network.to_owned();
+        (self.identity, self.origin) = (None, Origin::OtherCluster);
+        Ok(true)
     }
 
     /// Returns the last time that an earlier process recorded with [`save_use`](Directory::save_use).
@@ -211,14 +259,14 @@ impl Directory {
     pub fn save(&self, state: &State) -> io::Result<()> {
         let new = self.path.join(NEW_STATE);
         let mut file = File::create(&new)?;
-        file.write_all(&write_state(state))?;
+        file.write_all(&write_state(state, self.identity.as_ref()))?;
         sync_all(&file)?;
         fs::rename(&new, self.path.join(STATE))?;
         sync_directory(&self.path)
     }
 }
 
-fn write_state(state: &State) -> Vec<u8> {
+fn write_state(state: &State, identity: Option<&Identity>) -> Vec<u8> {
     let nodes = |nodes: &mut dyn Iterator<Item = &NodeId>| -> Vec<String> {
         nodes.map(ToString::to_string).collect()
     };
@@ -242,6 +290,9 @@ fn write_state(state: &State) -> Vec<u8> {
         "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
         "settlement": saved.switch_number,
     });
+    if let Some(identity) = identity {
+        text["identity"] = identity.to_json();
+    }
     // Sort explicitly, because the order of a map depends on a serde_json feature that any crate can enable.
     text.sort_all_objects();
     text["checksum"] = checksum(&text.to_string()).into();
@@ -272,7 +323,7 @@ fn checked_text(file: &str, checksum: &str) -> String {
 ///
 /// # Errors
 /// Fails if the file is damaged or has a newer format.
-fn read_state(bytes: &[u8]) -> Result<State, String> {
+fn read_state(bytes: &[u8]) -> Result<(State, Option<Identity>), String> {
     let damaged = || "is damaged".to_owned();
     let state: Value = serde_json::from_slice(bytes).map_err(|_| damaged())?;
     let format = state["format"].as_u64().ok_or_else(damaged)?;
@@ -285,7 +336,8 @@ fn read_state(bytes: &[u8]) -> Result<State, String> {
     if written != checksum(&checked_text(&String::from_utf8_lossy(bytes), written)) {
         return Err(damaged());
     }
-    parse_state(&state).ok_or_else(damaged)
+    let identity = Identity::from_json(&state["identity"]);
+    Ok((parse_state(&state).ok_or_else(damaged)?, identity))
 }
 
 fn parse_state(state: &Value) -> Option<State> {
@@ -336,9 +388,9 @@ mod tests {
         );
         let sum = checksum(&format!("{{{fields}}}"));
         let file = format!(r#"{{ {fields}, "checksum": "{sum}" }}"#);
-        let state = read_state(file.as_bytes()).unwrap();
+        let (state, _) = read_state(file.as_bytes()).unwrap();
         assert_eq!(state.network, r#"a " b\"#);
-        assert_eq!(read_state(&write_state(&state)), Ok(state));
+        assert_eq!(read_state(&write_state(&state, None)), Ok((state, None)));
         assert!(read_state(file.replace("a ", "a").as_bytes()).is_err());
     }
 

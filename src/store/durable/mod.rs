@@ -6,6 +6,7 @@
 //! [committer](committer::Disk) and waits for it. The primary syncs while the write is being replicated.
 //!
 //! * [`directory`] locks the data directory and stores the node's role in its cluster.
+//! * `identity` records which node the directory belongs to, and recognizes a copy.
 //! * [`engine`] defines the storage engine, and explains why it is fjall.
 //! * `database` holds the code that depends on fjall's internals.
 //! * `journal` syncs fjall's journal in a way that cannot miss an error.
@@ -25,6 +26,7 @@ mod damage;
 mod database;
 pub mod directory;
 pub mod engine;
+pub(crate) mod identity;
 mod journal;
 mod quota;
 mod reclaimer;

@@ -12,6 +12,7 @@ use crate::http::Source;
 use crate::http::metrics::Metrics;
 use crate::location::Location;
 use crate::node::Node;
+use crate::store::identity::Claim;
 use crate::store::moving::members::is_decision_due;
 use crate::store::moving::status_exchange::MEMBERS_TIMEOUT;
 use crate::store::placement::Key;
@@ -149,6 +150,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         stalled_by: Some(store.peers.stalling().iter().map(Into::into).collect()),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),
+        node_id: store.restart.claim().map(Claim::id),
+        node_age: store.restart.claim().map(Claim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(
             routing

@@ -48,9 +48,17 @@ impl Rebalance {
         self.storage = Some(DiskState {
             saved,
             used,
+            replicas: None,
             must_reload: None,
         });
         self.changes += 1;
+    }
+
+    /// Records the replication factor with which the data directory was written.
+    pub(crate) fn set_saved_replicas(&mut self, replicas: Option<usize>) {
+        if let Some(storage) = &mut self.storage {
+            storage.replicas = replicas;
+        }
     }
 
     /// Returns the saved state that this node reports to its peers while it is not admitted. Returns None
@@ -169,8 +177,10 @@ impl Rebalance {
             .cloned()
             .collect();
         let mut statuses = self.statuses.values();
-        let replicas = self
-            .replicas
+        // The cluster may be restarting with a new `--replicas`, but the disks hold the former number.
+        let saved_replicas = self.storage.as_ref().and_then(|storage| storage.replicas);
+        let replicas = saved_replicas
+            .or(self.replicas)
             .or_else(|| statuses.find_map(|status| status.replicas));
         // Every key is sure to have a replica present only if the missing members are fewer than its
         // replicas.

@@ -88,6 +88,8 @@ pub(super) struct DiskState {
     /// The state that was last saved to disk.
     pub(super) saved: Saved,
     pub(super) used: Used,
+    /// The replication factor with which the directory was written, if it is known.
+    pub(super) replicas: Option<usize>,
     /// The keys that the caller must load into the table before the rebalance can continue.
     pub(super) must_reload: Option<Reload>,
 }

@@ -241,6 +241,12 @@ impl StoreStatus {
         replicas.unwrap_or(1).max(1) as u64
     }
 
+    /// Returns the cluster's `--on-split` mode, which is `continue` or `stop`. Returns `None` if no node reports it.
+    pub fn on_split(&self) -> Option<&'static str> {
+        let stops = self.stats().find_map(|stats| stats.stops_on_split)?;
+        Some(if stops { "stop" } else { "continue" })
+    }
+
     /// Returns the number of replicas that each key has once the store is settled. This is less than the
     /// configured number if there are too few nodes.
     pub fn copies_of_each(&self) -> u64 {

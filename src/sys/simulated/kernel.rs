@@ -55,8 +55,8 @@ pub trait Kernel: Sync {
     /// Returns the free disk space on the caller's host.
     fn free_bytes(&self) -> u64;
 
-    /// Returns the address of a host.
-    fn resolve(&self, host: &str) -> io::Result<IpAddr>;
+    /// Returns the addresses of a host name.
+    fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>>;
     /// Listens on `address`.
     fn listen(&self, address: SocketAddr) -> io::Result<SocketId>;
     /// Blocks until a connection arrives, and returns it.

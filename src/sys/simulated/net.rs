@@ -145,7 +145,10 @@ impl Write for &TcpStream {
 pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     match KERNEL.get() {
         None => system::resolve(host, port),
-        Some(kernel) => Ok(vec![SocketAddr::new(kernel.resolve(host)?, port)]),
+        Some(kernel) => {
+            let addresses = kernel.resolve(host)?.into_iter();
+            Ok(addresses.map(|ip| SocketAddr::new(ip, port)).collect())
+        }
     }
 }
 

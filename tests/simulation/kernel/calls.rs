@@ -173,10 +173,16 @@ impl Kernel for SystemCalls {
         state().disk().free_bytes()
     }
 
-    fn resolve(&self, host: &str) -> io::Result<IpAddr> {
-        let named = || state().names.get(host).copied().map(address_of);
-        let address = host.parse().ok().or_else(named);
-        address.ok_or_else(|| io::Error::other("Name or service not known"))
+    fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        if let Ok(address) = host.parse() {
+            return Ok(vec![address]);
+        }
+        let mut state = state();
+        let hosts = state.names.get_mut(host);
+        let hosts = hosts.ok_or_else(|| io::Error::other("Name or service not known"))?;
+        // Name servers rotate the addresses of a name.
+        hosts.rotate_left(1);
+        Ok(hosts.iter().copied().map(address_of).collect())
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<SocketId> {

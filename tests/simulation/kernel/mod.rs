@@ -184,9 +184,9 @@ pub fn mount(host: Host, disk: Arc<Disk>) {
     state().disks.insert(host, disk);
 }
 
-/// From now on the name resolves.
+/// From now on the name resolves to this host, in addition to any hosts that it had before.
 pub fn set_name(name: &str, host: Host) {
-    state().names.insert(name.into(), host);
+    state().names.entry(name.into()).or_default().push(host);
 }
 
 /// Blocks until anybody has sent a call of that Thrift method, and returns from which host to which.

@@ -4,7 +4,7 @@ use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::Link::{DelaysCalls, Drops};
-use crate::kernel::{Host, Trap, eventually, ms, sleep, up_to};
+use crate::kernel::{Host, Trap, eventually, ms, set_name, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
 
@@ -34,6 +34,30 @@ fn nodes_that_name_each_other_found_one_network_whichever_starts_last_and_return
         assert_eq!(cluster.running(), [1, 2, 3]);
         assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
         assert!(hosts_that_logged("paused").is_empty());
+    });
+}
+
+#[test]
+fn nodes_that_share_one_name_with_several_addresses_form_one_cluster() {
+    simulate_seeds(6, |seed| {
+        let (mut cluster, mut hosts) = (Cluster::new(""), [1, 2, 3]);
+        hosts.iter().for_each(|host| set_name("store.test", *host));
+        hosts.rotate_left(seed as usize % 3);
+        for host in hosts {
+            let is_first = seed >= 3 && host == hosts[1];
+            cluster.start_with(
+                host,
+                if is_first {
+                    "--bootstrap"
+                } else {
+                    "-h store.test"
+                },
+            );
+            sleep(up_to([1, 300][seed as usize % 2]));
+        }
+        cluster.settle();
+        assert_eq!(cluster.running(), [1, 2, 3]);
+        assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
     });
 }
 

@@ -16,6 +16,7 @@ mod forwarded_ports;
 mod founding;
 mod full_disks;
 mod half_alive;
+mod identity;
 mod leases;
 mod limits;
 mod mixed;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::cluster::{client, location};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{
@@ -25,6 +25,49 @@ fn most_members_do_not_serve_while_the_others_have_all_copies_of_a_key() {
         sleep(ms(4_000));
         assert_eq!(scene.read(hosts[2]), None);
         scene.start(hosts[0]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_restart_with_more_replicas_waits_for_the_only_replica_on_disk() {
+    simulate(1, || {
+        let (mut scene, hosts) = Scene::of::<3>("--data --replicas 1");
+        hosts.iter().for_each(|host| scene.kill(*host));
+        scene.set_options("--data --replicas 3");
+        hosts[1..].iter().for_each(|host| scene.start(*host));
+        sleep(ms(4_000));
+        assert_eq!(scene.read(hosts[1]), None);
+        scene.start(hosts[0]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_restart_of_all_nodes_changes_the_replicas_and_the_partition_mode() {
+    simulate_seeds(3, |seed| {
+        let (mut scene, _) = Scene::of::<3>("--data --on-split stop");
+        for (replicas, mode) in [(2, "continue"), (3, "stop")] {
+            let hosts = scene.running();
+            let stop = [Cluster::kill, Cluster::interrupt, Cluster::leave][seed as usize % 3];
+            hosts.iter().for_each(|host| stop(&scene, *host));
+            hosts.iter().for_each(|host| _ = scene.wait_for_end(*host));
+            scene.set_options(&format!("--data --replicas {replicas} --on-split {mode}"));
+            hosts.iter().for_each(|host| scene.start(*host));
+            scene.settle();
+            let stats = stats(hosts[0]).unwrap();
+            assert_eq!(stats.replicas, Some(replicas));
+            assert_eq!(stats.stops_on_split, Some(mode == "stop"));
+            assert!(scene.read(hosts[0]).is_some());
+            // After two such changes, most members of the first configuration are gone.
+            for host in &hosts[1..] {
+                let new = scene.new_host();
+                scene.start(new);
+                scene.settle();
+                scene.leave(*host);
+            }
+            scene.settle();
+        }
         scene.finish();
     });
 }

@@ -41,7 +41,9 @@ impl Core {
     /// Handles another node's report and returns the reply, which may include a grant towards that node's
     /// lease.
     pub fn on_request(&mut self, now: u64, request: &Report, random: u64) -> Report {
-        self.merge_report(now, request, Direction::Request);
+        if !self.is_second_process(now, &request.sender) {
+            self.merge_report(now, request, Direction::Request);
+        }
         self.advance(now, random);
         let is_behind = request.stamp < self.configuration.stamp;
         let grants = self.grant(now, &request.sender);
@@ -68,6 +70,9 @@ impl Core {
         random: u64,
     ) {
         let sender = &reply.sender;
+        if self.is_second_process(now, sender) {
+            return;
+        }
         self.merge_report(now, reply, Direction::Reply);
         let current_id = self.configuration.stamp;
         // A grant is valid only for the epoch in which it was given, and for the generation that asked.
@@ -166,6 +171,18 @@ impl Core {
             PATIENCE_MS
         };
         self.refuses_at.get_or_insert(now + patience);
+    }
+
+    /// Returns true if the voter of `sender` may still be running at another address.
+    ///
+    /// The sender then has a copy of that voter's data directory. If it were taken for a restart, it would
+    /// displace a member that still holds a lease, and one voter could vote twice.
+    fn is_second_process(&self, now: u64, sender: &VotingMember) -> bool {
+        let Some(first) = self.peers.recent_report_of(now, sender.voter) else {
+            return false;
+        };
+        let has_exited = first.is_goodbye || self.exit_statuses.contains_key(&first.sender.node);
+        first.sender.node.location != sender.node.location && !has_exited
     }
 
     /// Merges another node's report into this node's state.

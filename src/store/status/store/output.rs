@@ -27,8 +27,8 @@ const HEADS: [&str; 10] = [
 ];
 
 impl StoreStatus {
-    /// Returns a table with one row per node. It is followed by the cluster name, any notes about individual
-    /// nodes, and the [verdict](StoreStatus::verdict) as the last line.
+    /// Returns a table with one row per node. It is followed by the cluster's name and mode, any notes about
+    /// individual nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
         let out_of_service = self.out_of_service();
         let down = self.down.iter().map(|location| {
@@ -44,12 +44,13 @@ impl StoreStatus {
         let network: String = network
             .map(|network| format!("network {network}\n"))
             .collect();
+        let mode = self.on_split().map(|mode| format!("on-split {mode}\n"));
         let special: String = self.nodes.iter().map(NodeStatus::special).collect();
         let faults = out_of_service.iter();
         let faults: String = faults
             .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
             .collect();
-        table + &network + &special + &faults + &self.verdict() + "\n"
+        table + &network + &mode.unwrap_or_default() + &special + &faults + &self.verdict() + "\n"
     }
 
     /// Returns the status as a JSON object. Placement ids are hexadecimal strings, because some JSON parsers lose
@@ -57,6 +58,7 @@ impl StoreStatus {
     pub fn json(&self) -> Value {
         json!({
             "network": self.network,
+            "on_split": self.on_split(),
             "settled": self.is_settled(),
             "verdict": self.verdict(),
             "safe": self.is_safe(),
@@ -469,6 +471,20 @@ mod tests {
         assert!(lines[3].ends_with("  -"), "nothing is known of it: {table}");
         let closed = "10.0.0.1:1 closed connections: 3 evicted, 1 too large";
         assert_eq!(lines[5], closed);
+    }
+
+    #[test]
+    fn the_table_and_the_json_show_the_partition_mode() {
+        let mut status = status(vec![node(1, Phase::SETTLED, 200)]);
+        assert!(status.json()["on_split"].is_null());
+        status.network = Some("store/id".into());
+        status.nodes[0].stats.as_mut().unwrap().stops_on_split = Some(true);
+        assert_eq!(status.json()["on_split"], "stop");
+        assert!(
+            status
+                .table()
+                .contains("\nnetwork store/id\non-split stop\n")
+        );
     }
 
     #[test]

@@ -521,6 +521,8 @@ class NodeStats(TBase):
      - certificate_expires_at: When the node's TLS certificate expires, in milliseconds since 1970. It is absent without TLS.
      - tls_warnings: A sentence for each problem with the node's TLS files, such as a certificate that expires soon.
      - full_memory: If the node has reached its memory limit, the reason with which it refuses writes.
+     - node_id: The random id in the node's data directory, if it has one. A copy of the directory has the same id.
+     - node_age: For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays.
 
     """
 
@@ -549,10 +551,12 @@ class NodeStats(TBase):
         'certificate_expires_at',
         'tls_warnings',
         'full_memory',
+        'node_id',
+        'node_age',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -577,6 +581,8 @@ class NodeStats(TBase):
         self.certificate_expires_at = certificate_expires_at
         self.tls_warnings = tls_warnings
         self.full_memory = full_memory
+        self.node_id = node_id
+        self.node_age = node_age
 
 
 class HeldCopy(TBase):
@@ -1427,6 +1433,8 @@ NodeStats.thrift_spec = (
     (34, TType.I64, 'certificate_expires_at', None, None, ),  # 34
     (35, TType.LIST, 'tls_warnings', (TType.STRING, 'UTF8', False), None, ),  # 35
     (36, TType.STRING, 'full_memory', 'UTF8', None, ),  # 36
+    (37, TType.I64, 'node_id', None, None, ),  # 37
+    (38, TType.I64, 'node_age', None, None, ),  # 38
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
