@@ -76,13 +76,18 @@ fn a_copy_replaces_its_stopped_original_only_if_a_member_is_named() {
         let mut scene = scene(seed);
         [Cluster::leave, Cluster::kill][seed as usize / 2](&scene, 3);
         scene.copy_disk(3, 9);
+        // The hosts share one file system. A copy on another host would not see its original.
+        let original = if seed % 3 == 0 { 3 } else { 5 };
+        if original != 3 {
+            scene.move_disk(3, original);
+        }
         for options in ["--bootstrap", "", "--force-bootstrap", &peer(8)] {
             assert_refused(&mut scene, 9, options, IS_COPY);
         }
         assert!(!knows(1, 9));
         scene.start_with(9, &peer(1));
         scene.settle();
-        assert_refused(&mut scene, 3, "", IS_RUNNING);
+        assert_refused(&mut scene, original, "", IS_RUNNING);
         // From now on the copy is the original.
         scene.leave(9);
         scene.move_disk(9, 10);
