@@ -475,8 +475,8 @@ mod tests {
 
     #[test]
     fn the_table_and_the_json_show_the_partition_mode() {
+        assert!(status(vec![without_stats(1, false)]).json()["on_split"].is_null());
         let mut status = status(vec![node(1, Phase::SETTLED, 200)]);
-        assert!(status.json()["on_split"].is_null());
         status.network = Some("store/id".into());
         status.nodes[0].stats.as_mut().unwrap().stops_on_split = Some(true);
         assert_eq!(status.json()["on_split"], "stop");
