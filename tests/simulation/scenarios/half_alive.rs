@@ -167,6 +167,7 @@ fn the_others_go_on_when_a_node_cannot_open_connections() {
 
 #[test]
 fn a_node_whose_calls_are_all_rejected_declares_no_healthy_node_down() {
+    long_test!();
     in_both_modes(|mode, nodes| {
         let trial = Trial::start(nodes, &format!("{mode} --data"));
         trial.workload.rush();
@@ -178,6 +179,7 @@ fn a_node_whose_calls_are_all_rejected_declares_no_healthy_node_down() {
 
 #[test]
 fn the_others_go_on_when_a_node_loses_its_address() {
+    long_test!();
     assert_survives(
         Defect::Network(LostAddress),
         "",
@@ -212,6 +214,7 @@ fn the_others_go_on_when_a_node_has_a_slow_processor() {
 
 #[test]
 fn the_others_go_on_when_a_node_loses_large_packets() {
+    long_test!();
     let reason = "it answers small messages but not large ones";
     assert_survives(Defect::Network(PacketSize(1_400)), "", &[reason]);
 }
@@ -265,6 +268,7 @@ fn a_joiner_behind_a_firewall_exits_and_names_the_port_to_open() {
 
 #[test]
 fn a_joiner_that_advertises_a_wrong_address_exits_and_names_it() {
+    long_test!();
     assert_joiner_is_refused(9, 10, || kernel::set_online(10, any(&[true, false])));
 }
 
@@ -354,6 +358,7 @@ fn nobody_is_removed_when_all_disks_are_slow() {
 
 #[test]
 fn nobody_is_removed_when_all_processors_are_slow() {
+    long_test!();
     assert_nobody_stands_out(Defect::Processor(ProcessorFault::Slow(ms(10))), "");
 }
 
@@ -379,6 +384,7 @@ fn nobody_is_removed_for_being_distant() {
 
 #[test]
 fn the_others_go_on_when_a_node_keeps_hanging() {
+    long_test!();
     let defect = Defect::Processor(ProcessorFault::Starved(ms(4_500), ms(1_000)));
     assert_survives(
         defect,
@@ -404,6 +410,7 @@ fn the_others_go_on_when_all_links_of_a_node_become_slow() {
 
 #[test]
 fn a_node_that_is_out_of_service_exits_at_once_when_it_is_told_to_leave() {
+    long_test!();
     in_both_modes(|mode, nodes| {
         let trial = Trial::start(nodes, mode);
         trial.take_out(CLOSED_PORT);
@@ -498,6 +505,7 @@ fn a_second_bad_node_costs_neither_the_last_replica_nor_the_majority() {
 
 #[test]
 fn the_accusations_of_a_bad_node_remove_no_healthy_node() {
+    long_test!();
     in_both_modes(|mode, nodes| {
         let trial = Trial::start(nodes, mode);
         // The accuser finds exactly one of its peers slow. The other nodes find nobody slow.

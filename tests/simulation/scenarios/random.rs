@@ -498,6 +498,7 @@ const MODES: [&str; 4] = ["", "--on-split stop --data", "--data", "--on-split st
 
 #[test]
 fn promises_hold_while_nodes_are_half_alive() {
+    long_test!();
     let faults = [
         Defective, Defective, Defective, Kill, Restart, Join, Leave, Slow,
     ];

@@ -37,6 +37,7 @@ fn assert_at_rest(cluster: &Cluster) {
 
 #[test]
 fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
+    long_test!();
     simulate(1, || {
         let mut cluster = Cluster::of(6, STOP);
         assert_at_rest(&cluster);
@@ -50,6 +51,7 @@ fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
 
 #[test]
 fn the_members_keep_their_leases_when_the_relay_fails() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let cluster = Cluster::of(7, STOP);
         sleep(CALM + up_to(250));
@@ -78,6 +80,7 @@ fn resting_scene() -> (Scene, Host, Host) {
 
 #[test]
 fn a_resting_member_is_removed_as_fast_as_any_other() {
+    long_test!();
     simulate(2, || {
         let (scene, primary, other) = resting_scene();
         let began = now();
@@ -91,6 +94,7 @@ fn a_resting_member_is_removed_as_fast_as_any_other() {
 
 #[test]
 fn a_member_that_cannot_call_the_relay_keeps_its_lease() {
+    long_test!();
     simulate(1, || {
         let (scene, primary, _) = resting_scene();
         let decisions = hosts_that_logged("agreed on").len();
@@ -106,6 +110,7 @@ fn a_member_that_cannot_call_the_relay_keeps_its_lease() {
 
 #[test]
 fn a_relayed_lease_ends_before_the_majority_continues_without_its_holder() {
+    long_test!();
     simulate(2, || {
         let (scene, primary, other) = resting_scene();
         let (others, before) = ([2, 3, 4, 5], stats(other).unwrap().placement_id);
@@ -125,6 +130,7 @@ fn a_relayed_lease_ends_before_the_majority_continues_without_its_holder() {
 
 #[test]
 fn a_relayed_lease_that_has_waited_while_its_holder_hung_is_no_lease() {
+    long_test!();
     simulate(2, || {
         let (scene, primary, other) = resting_scene();
         let reader = client(primary);
