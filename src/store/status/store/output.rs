@@ -463,14 +463,14 @@ mod tests {
         ];
         let table = status(nodes).table();
         let lines: Vec<&str> = table.lines().collect();
-        assert_eq!(lines.len(), 7, "{table}");
+        assert_eq!(lines.len(), 8, "{table}");
         let states = ["copying", "legacy", "no answer", "down"];
         for (line, state) in lines[1..].iter().zip(states) {
             assert!(line.contains(state), "{table}");
         }
         assert!(lines[3].ends_with("  -"), "nothing is known of it: {table}");
         let closed = "10.0.0.1:1 closed connections: 3 evicted, 1 too large";
-        assert_eq!(lines[5], closed);
+        assert_eq!(lines[5..7], ["on-split continue", closed]);
     }
 
     #[test]
