@@ -19,7 +19,7 @@ CONSTRUCTOR = re.compile(
 
 
 def released_constructors() -> dict[str, tuple[int, str]]:
-    """Returns the number of arguments of each released `new` and its last argument, by the name of its struct."""
+    """Returns the number of arguments and the last argument of each released `new`, by its struct."""
     lines = Path(__file__).with_suffix(".txt").read_text().splitlines()
     rows = (line.split() for line in lines if line and not line.startswith("#"))
     return {struct: (int(count), last) for struct, count, last in rows}
@@ -33,7 +33,7 @@ def shorten(constructor: re.Match[str], released: dict[str, tuple[int, str]]) ->
         return constructor[0]
     count, last = released[struct]
     if not arguments[count - 1].startswith(f"{last}: "):
-        sys.exit(f"a new field of {struct} must have a higher id than {last}, or the arguments of `new` would change")
+        sys.exit(f"a new field of {struct} needs a higher id than {last}, or `new` would change")
     if count == len(arguments):
         return constructor[0]
 
