@@ -9,7 +9,7 @@
 //! space, fjall fails. The database is then reopened without its background worker, and recovers as it would
 //! after a crash. When there is space again, it is reopened with the worker.
 //!
-//! Fjall frees no space while it is idle, so the engine [reviews](super::waste) its files and frees the space itself.
+//! Fjall frees no space while it is idle, so the engine reviews its files (`waste`) and frees the space itself.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
