@@ -166,7 +166,7 @@ struct HealthFinding {
     1: bool is_healthy,
     /** What is wrong with the member, for example "it accepts no connections". */
     2: optional string fault,
-    /** True if the member has a fault and the cluster can continue without it. */
+    /** True if the cluster can continue without the member, which is faulty or out of service. */
     3: bool can_be_spared,
 }
 

@@ -1203,7 +1203,7 @@ pub struct HealthFinding {
   pub is_healthy: Option<bool>,
   /// What is wrong with the member, for example "it accepts no connections".
   pub fault: Option<String>,
-  /// True if the member has a fault and the cluster can continue without it.
+  /// True if the cluster can continue without the member, which is faulty or out of service.
   pub can_be_spared: Option<bool>,
 }
 

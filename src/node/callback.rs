@@ -48,15 +48,17 @@ impl Node {
         let others = others
             .map(|member| member.location)
             .filter(|other| other != peer && other != me);
-        let others: Vec<Location> = others.take(OTHER_CALLERS).collect();
+        let callers: Vec<Location> = others.take(OTHER_CALLERS).chain([peer.clone()]).collect();
 
         let deadline = Instant::now() + CALLBACK_TIMEOUT;
         while Instant::now() < deadline {
             if self.endpoint().shutdown().wait_for(RETRY) {
                 break;
             }
-            let called = parallel_map(&others, OTHER_CALLERS, |other| self.ask_to_call_back(other));
-            if called.contains(&Some(true)) || !self.fails_to_call_back(peer) {
+            let called = parallel_map(&callers, callers.len(), |caller| {
+                self.ask_to_call_back(caller)
+            });
+            if called.contains(&Some(true)) {
                 return Ok(());
             }
         }

@@ -7,8 +7,8 @@ use super::{Contact, Membership};
 use crate::location::Location;
 use crate::membership::member::{Member, Status};
 
-/// Other members call a node at least once in this time, and answer at least one of its calls. A node for
-/// which only the former is true can receive connections but cannot open any.
+/// Other members call a node at least once in this time, and answer at least one of its calls. A node that
+/// is called but gets no answer can receive connections, but cannot open any.
 pub(super) const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
 
 impl Membership {
@@ -123,7 +123,8 @@ impl Membership {
     /// Returns true if this node's failed calls say nothing about other members. That is the case while it
     /// is out of service, and while other members reach it although none of its own calls is answered.
     pub(super) fn is_unfit_to_judge(&self) -> bool {
-        // Calls to one member may fail because of that member. Calls to several members show it sooner.
+        // Calls to a single member may fail because of that member. If calls to several members fail, this node
+        // doubts its own connections at once.
         let failing_since = if self.unanswered.len() > 1 {
             self.unanswered.values().min().copied()
         } else {

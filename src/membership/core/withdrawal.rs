@@ -39,7 +39,7 @@ impl Membership {
     /// Records that the process of this `generation` has withdrawn because of `fault`. Its DOWN record must
     /// have been merged already. Returns true if the fault is new to this node.
     pub(crate) fn note_fault(&mut self, location: &Location, generation: i64, fault: &str) -> bool {
-        // Only a member that may still be running is out of service. This node is never out of reach.
+        // Only a member that may still be running is out of service. That check also excludes this node.
         if !self.is_down_in(location, generation) || !self.out_of_reach.contains_key(location) {
             return false;
         }

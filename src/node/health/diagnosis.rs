@@ -23,9 +23,6 @@ impl Tolerance {
     /// The noise of a busy scheduler and of a healthy disk.
     const NOISE: Tolerance = Tolerance::of_millis(100, 25);
 
-    /// A member must do better to return than to stay. Otherwise one that is near the limit would come and go.
-    const PROBATION: Tolerance = Tolerance::of_millis(50, 15);
-
     /// A rebalance may saturate the link and the disk of a member while its peers are idle. Taking that member
     /// out would only start another rebalance.
     const TRANSFER: Tolerance = Tolerance::of_millis(900, 900);
@@ -36,13 +33,6 @@ impl Tolerance {
             sync_time: Duration::from_millis(sync_time),
         }
     }
-}
-
-/// Whether the examined member is currently serving.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
-    InService,
-    OnProbation,
 }
 
 /// The result of one probe.
@@ -148,12 +138,7 @@ impl Summary {
 }
 
 /// Compares a `member` with the `examiner` itself and with some other `peers`, all probed at the same time.
-pub(super) fn diagnose(
-    member: Summary,
-    examiner: Option<Summary>,
-    peers: &[Summary],
-    standing: Standing,
-) -> Diagnosis {
+pub(super) fn diagnose(member: Summary, examiner: Option<Summary>, peers: &[Summary]) -> Diagnosis {
     // A peer that has just died is no yardstick. But if the examiner can connect to none of the peers, the
     // fault is probably its own.
     let is_reachable = |peer: &Summary| peer.typical != Sample::NoConnection;
@@ -171,10 +156,10 @@ pub(super) fn diagnose(
         return Diagnosis::Inconclusive;
     };
 
-    let tolerance = match standing {
-        Standing::OnProbation => Tolerance::PROBATION,
-        Standing::InService if member.is_transferring => Tolerance::TRANSFER,
-        Standing::InService => Tolerance::NOISE,
+    let tolerance = if member.is_transferring {
+        Tolerance::TRANSFER
+    } else {
+        Tolerance::NOISE
     };
     let stands_out = |own: Duration, others: Duration, tolerated: Duration| {
         own > tolerated.max(others * SLOWDOWN)
@@ -254,7 +239,7 @@ mod tests {
     fn judge(members: &[Sample]) -> String {
         let summary = |sample: &Sample| Summary::of(vec![*sample; 5]).unwrap();
         let all: Vec<Summary> = members.iter().map(summary).collect();
-        match diagnose(all[0], Some(all[1]), &all[2..], Standing::InService) {
+        match diagnose(all[0], Some(all[1]), &all[2..]) {
             Diagnosis::Faulty(fault) => fault.to_string(),
             other => format!("{other:?}"),
         }
@@ -285,10 +270,7 @@ mod tests {
         assert_eq!(judge(&[answered(90, 20), fast, fast]), "Healthy");
         let hiccup = vec![fast, Sample::NoReply, fast, answered(900, 900), fast];
         let (member, peer) = (Summary::of(hiccup).unwrap(), Summary::of(vec![fast]));
-        assert_eq!(
-            diagnose(member, peer, &[], Standing::InService),
-            Diagnosis::Healthy
-        );
+        assert_eq!(diagnose(member, peer, &[]), Diagnosis::Healthy);
     }
 
     #[test]
@@ -300,7 +282,7 @@ mod tests {
         });
         assert_eq!(judge(&[transferring, good, good]), "Healthy");
         let silent = Summary::of(vec![transferring, Sample::NoReply, Sample::NoReply]).unwrap();
-        let diagnosis = diagnose(silent, Summary::of(vec![good]), &[], Standing::InService);
+        let diagnosis = diagnose(silent, Summary::of(vec![good]), &[]);
         assert_eq!(diagnosis, Diagnosis::Faulty(Fault::Unresponsive));
     }
 

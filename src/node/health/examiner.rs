@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::diagnosis::{Diagnosis, Sample, Standing, Summary, diagnose};
+use super::diagnosis::{Diagnosis, Fault, Sample, Summary, diagnose};
 use super::news::printable_fault;
 use super::panel::EXAMINATION_TIMEOUT;
 use crate::location::Location;
@@ -24,9 +24,9 @@ const PROBE_SPACING: Duration = Duration::from_millis(400);
 /// The number of members that a node examines at the same time.
 const MAX_EXAMINATIONS: usize = 3;
 
-/// After agreeing to spare one member, an examiner refuses to spare another for this long. That is enough
+/// After voting to remove one member, an examiner votes to remove no other member for this long. That is enough
 /// for the verdict to be delivered and for the member's DOWN record to arrive.
-const VOTE_TIME: Duration = Duration::from_secs(10);
+pub(super) const VOTE_TIME: Duration = Duration::from_secs(10);
 
 /// A node's state as an examiner.
 #[derive(Default)]
@@ -36,21 +36,39 @@ pub(super) struct Examiner {
     running: Mutex<BTreeMap<Location, Arc<Mutex<Option<Diagnosis>>>>>,
     /// Notified when an examination has ended.
     ended: Condvar,
-    /// The member that this node last agreed to spare, and when it did so.
-    vote: Mutex<Option<(Location, Instant)>>,
+    vote: Mutex<Vote>,
 }
 
-impl Examiner {
-    /// Votes for sparing `member`. Returns false if this node has recently voted for another member.
-    fn cast_vote(&self, member: &Location) -> bool {
-        let mut vote = self.vote.lock();
-        if let Some((other, cast_at)) = &*vote
-            && other != member
-            && cast_at.elapsed() < VOTE_TIME
+/// An examiner's vote for removing a member.
+#[derive(Default)]
+struct Vote {
+    /// The member that this node last voted to remove, and when it did so.
+    cast: Option<(Location, Instant)>,
+    /// A faulty member that sorts before that member and was refused the vote, and when it was refused.
+    waiting: Option<(Location, Instant)>,
+}
+
+impl Vote {
+    /// Votes for removing `member`. Returns false if the vote belongs to another member.
+    fn cast_for(&mut self, member: &Location) -> bool {
+        // If two members are faulty, the examiners could split their votes and renew them forever. So all of
+        // them let their vote expire in favour of the member that sorts first.
+        if let Some((first, refused_at)) = &self.waiting
+            && first < member
+            && refused_at.elapsed() < VOTE_TIME
         {
             return false;
         }
-        *vote = Some((member.clone(), Instant::now()));
+        if let Some((other, cast_at)) = &self.cast
+            && other != member
+            && cast_at.elapsed() < VOTE_TIME
+        {
+            if member < other {
+                self.waiting = Some((member.clone(), Instant::now()));
+            }
+            return false;
+        }
+        self.cast = Some((member.clone(), Instant::now()));
         true
     }
 }
@@ -76,7 +94,11 @@ impl Node {
         }
         let fault = if admitted.is_empty() {
             match self.examine(member) {
-                Diagnosis::Healthy => return Ok(HealthFinding::new(true, None, false)),
+                Diagnosis::Healthy => {
+                    // A member that the cluster needs does not have to wait for the end of its probation.
+                    let can_stay_out = self.is_on_probation(member) && can_spare();
+                    return Ok(HealthFinding::new(true, None, can_stay_out));
+                }
                 Diagnosis::Inconclusive => None,
                 Diagnosis::Faulty(fault) => Some(fault.to_string()),
             }
@@ -143,20 +165,23 @@ impl Node {
             return Diagnosis::Inconclusive;
         };
         let baseline: Vec<Summary> = peers.iter().filter_map(summary_of).collect();
-        diagnose(summary, summary_of(me), &baseline, self.standing_of(member))
+        match diagnose(summary, summary_of(me), &baseline) {
+            slow_disk @ Diagnosis::Faulty(Fault::SlowDisk { .. }) => slow_disk,
+            // Without a third node, nobody can tell which end of a bad link is at fault.
+            Diagnosis::Faulty(_) if peers.is_empty() && !self.is_on_probation(member) => {
+                Diagnosis::Inconclusive
+            }
+            diagnosis => diagnosis,
+        }
     }
 
-    fn standing_of(&self, member: &Location) -> Standing {
-        if self.read(|membership| membership.faults().contains_key(member)) {
-            Standing::OnProbation
-        } else {
-            Standing::InService
-        }
+    fn is_on_probation(&self, member: &Location) -> bool {
+        self.read(|membership| membership.faults().contains_key(member))
     }
 
     /// Returns true if this node agrees that the cluster continues without the faulty `member`.
     fn agrees_to_spare(&self, member: &Location) -> bool {
-        if self.standing_of(member) == Standing::OnProbation {
+        if self.is_on_probation(member) {
             return true;
         }
         // If half of the members seem faulty, the cause is probably something that they share, such as the load.
@@ -164,6 +189,22 @@ impl Node {
             let others = membership.live().filter(|(other, _)| *other != member);
             (others.count(), membership.faults().len() + 1)
         });
-        out_of_service < others_in_service && self.shared.health.examiner.cast_vote(member)
+        out_of_service < others_in_service
+            && self.shared.health.examiner.vote.lock().cast_for(member)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_vote_is_not_renewed_while_a_member_that_sorts_earlier_waits_for_it() {
+        let [first, second] = [1, 2].map(|port| Location::new("10.0.0.1", port).unwrap());
+        let mut vote = Vote::default();
+        assert!(vote.cast_for(&first) && !vote.cast_for(&second) && vote.cast_for(&first));
+        let mut vote = Vote::default();
+        assert!(vote.cast_for(&second) && !vote.cast_for(&first));
+        assert!(!vote.cast_for(&second));
     }
 }

@@ -12,7 +12,7 @@
 //! 3. Each examiner probes the member and a few of its peers at the same time (`probe`), and compares them
 //!    (`diagnosis`). It reports a fault only if the member is far slower than all of these peers. It also
 //!    says whether the cluster can spare the member (`examiner`).
-//! 4. If a majority of the examiners agrees in two rounds, the accuser sends the verdict to the member.
+//! 4. If a majority of the examiners agrees in every round, the accuser sends the verdict to the member.
 //! 5. The member stops serving, and only then gossips that it is DOWN, with the fault as the reason (`news`).
 //! 6. The member keeps having itself examined, and returns under a new generation once it has been healthy
 //!    for its **probation** (`probation`).
@@ -26,7 +26,7 @@
 //! cannot reach the member in either direction, the member is silent and the failure detector removes it. A
 //! member that returns has a new generation, just like a node that was declared down while it hung.
 //!
-//! An examiner agrees to spare only one member at a time. Two majorities have an examiner in common, so two
+//! An examiner votes to remove only one member at a time. Two majorities have an examiner in common, so two
 //! members cannot be taken out at the same moment.
 //!
 //! # Older nodes

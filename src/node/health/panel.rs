@@ -29,15 +29,16 @@ pub(super) struct Tally {
     pub healthy: usize,
     /// The faults that the other examiners found.
     pub faults: Vec<String>,
-    /// How many of the examiners that found a fault can do without the member.
+    /// The number of examiners that can do without the member. While the member is in service, an examiner
+    /// only says so if it has found a fault.
     pub can_spare: usize,
 }
 
 impl Tally {
     fn add(&mut self, finding: HealthFinding) {
+        self.can_spare += usize::from(finding.can_be_spared == Some(true));
         if let Some(fault) = finding.fault {
             self.faults.push(printable_fault(&fault));
-            self.can_spare += usize::from(finding.can_be_spared == Some(true));
         } else if finding.is_healthy == Some(true) {
             self.healthy += 1;
         }

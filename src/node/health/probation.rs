@@ -74,7 +74,7 @@ impl OwnHealth {
 #[derive(PartialEq, Eq)]
 enum Condition {
     Healthy,
-    /// The member is still faulty, but the cluster has lost other members and is worse off without it.
+    /// The cluster has lost other members, and is worse off without this one even if it is still faulty.
     Needed,
     /// The member is still faulty, or nobody can tell.
     Unfit,
@@ -84,10 +84,11 @@ impl Condition {
     fn of(tally: &Tally) -> Condition {
         // If the examiners are silent, the member stays out of service. It has missed writes, and must not
         // serve its stale keys while the others may be running without it.
-        if tally.healthy > tally.faults.len() {
-            Condition::Healthy
-        } else if tally.can_spare == 0 && !tally.faults.is_empty() {
+        let has_findings = tally.healthy > 0 || !tally.faults.is_empty();
+        if has_findings && tally.can_spare == 0 {
             Condition::Needed
+        } else if tally.healthy > tally.faults.len() {
+            Condition::Healthy
         } else {
             Condition::Unfit
         }
@@ -175,11 +176,6 @@ impl Node {
         let (mut healthy_since, mut was_unfit) = (None, false);
         let mut isolations = self.isolations();
         while !self.endpoint().shutdown().wait_for(EXAMINATION_PAUSE) {
-            if self.read(|membership| {
-                membership.size() == 0 && membership.out_of_reach().next().is_none()
-            }) {
-                return Some("all other members have left");
-            }
             let polled_at = Instant::now();
             let condition = Condition::of(&self.poll_examiners(self.location(), None));
             // A node that hangs from time to time only asks for examinations while it runs, and may pass them all.

@@ -55,7 +55,8 @@ impl Node {
         let distance = fastest.unwrap_or(started.elapsed());
         match client.health_probe(vec![0; PADDING]) {
             Ok(reply) => Sample::Answered(Answer {
-                // A probe takes one round trip more than an exchange, which takes at least two.
+                // An exchange takes two round trips and a probe takes three. TLS adds one to each. Twice the
+                // time of an exchange therefore covers a probe.
                 delay: started.elapsed().saturating_sub(distance * 2),
                 sync_time: Duration::from_micros(reply.sync_micros.unwrap_or(0).max(0) as u64),
                 is_isolated: reply.is_isolated.unwrap_or(false),

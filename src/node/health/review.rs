@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::diagnosis::{Diagnosis, PROBE_TIMEOUT, Standing, Summary, diagnose};
+use super::diagnosis::{Diagnosis, PROBE_TIMEOUT, Summary, diagnose};
+use super::examiner::VOTE_TIME;
 use super::panel::Tally;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
@@ -27,9 +28,6 @@ const SCREENING_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a review waits for a member that has been declared down to come back.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// How long an accuser tries to deliver a verdict. It is shorter than the time for which the votes are valid.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between two checks of the ring, and between two attempts to deliver a verdict.
 const RETRY: Duration = Duration::from_millis(100);
@@ -134,12 +132,13 @@ impl Node {
         if !is_own && !self.find_fault_alone(member) {
             return;
         }
-        let mut tally = Tally::default();
+        let (mut tally, mut polled_at) = (Tally::default(), Instant::now());
         // The accuser of another member has already made one examination by itself.
         for _ in usize::from(!is_own)..EXAMINATIONS {
             if !self.wait_for_return(member) {
                 return;
             }
+            polled_at = Instant::now();
             tally = self.poll_examiners(member, None);
             if tally.agreed_fault().is_none() {
                 return;
@@ -151,13 +150,19 @@ impl Node {
         if is_own {
             self.accept_verdict(self.generation(), fault, tally.allows_removal());
         } else {
-            self.deliver_verdict(member, fault, tally.allows_removal());
+            self.deliver_verdict(member, fault, tally.allows_removal(), polled_at + VOTE_TIME);
         }
     }
 
-    /// Sends the verdict to `member`. A faulty member is hard to reach, so this takes several attempts.
-    fn deliver_verdict(&self, member: &Location, fault: &str, can_be_spared: bool) {
-        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+    /// Sends the verdict to `member`. A faulty member is hard to reach, so this may take several attempts.
+    /// They end at `deadline`, before the examiners are free to vote for removing another member.
+    fn deliver_verdict(
+        &self,
+        member: &Location,
+        fault: &str,
+        can_be_spared: bool,
+        deadline: Instant,
+    ) {
         while self.wait_for_return(member)
             && Instant::now() < deadline
             && let Some(generation) = self.generation_of(member)
@@ -193,12 +198,8 @@ impl Node {
             return false;
         }
         let own = Summary::of(vec![self.probe_health(self.location())]);
-        Summary::of(vec![sample]).is_some_and(|summary| {
-            matches!(
-                diagnose(summary, own, &[], Standing::InService),
-                Diagnosis::Faulty(_)
-            )
-        })
+        Summary::of(vec![sample])
+            .is_some_and(|summary| matches!(diagnose(summary, own, &[]), Diagnosis::Faulty(_)))
     }
 
     fn set_stage(&self, member: &Location, stage: Stage) {

@@ -90,6 +90,10 @@ impl Members {
         }
         if has_changed || rebalance.is_agreed() {
             let (authority, members) = by_gossip(&self.view.node);
+            // The node may have gone out of service, and left its own ring, since the caller checked.
+            if self.view.node.is_out_of_service() {
+                return;
+            }
             if rebalance.stops_on_split() {
                 // A quorum of the previous members may not be a quorum of the new members. The node must not
                 // serve or switch until the quorum has been computed again.

@@ -343,7 +343,7 @@ class HealthFinding(TBase):
     Attributes:
      - is_healthy
      - fault: What is wrong with the member, for example "it accepts no connections".
-     - can_be_spared: True if the member has a fault and the cluster can continue without it.
+     - can_be_spared: True if the cluster can continue without the member, which is faulty or out of service.
 
     """
 
