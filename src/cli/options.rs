@@ -242,6 +242,14 @@ impl NodeOptions {
         })
     }
 
+    /// Returns true if the command line itself names peers, and not just the environment.
+    pub(crate) fn names_peers(&self) -> bool {
+        let is_host_option = |word: &[u8]| word.starts_with(b"-h") || word.starts_with(b"--host");
+        let overrides_variable =
+            std::env::args_os().any(|word| is_host_option(word.as_encoded_bytes()));
+        !self.peers.is_empty() && (overrides_variable || !is_set(PEERS))
+    }
+
     /// Picks the first peer whose name resolves, so that the node advertises the local address that leads to
     /// this peer. Waits for a name to resolve, because a container's name only exists once it has started.
     /// Does nothing with `--bootstrap`, or if `--advertise` or `--bind` already determines the address.

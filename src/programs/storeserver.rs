@@ -144,8 +144,11 @@ fn run(
         let path = directory.path().display();
         info!("opening {path} as a node of the separate cluster {name}");
         // Without a peer, no other directory of the backup can turn up.
-        is_forced |= bind.peer.is_none();
+        is_forced |= !options.node.names_peers();
     }
+    // A variable that happens to be exported must not lead a backup into the production cluster.
+    let is_copy =
+        options.restore_as.is_some() || directory.as_ref().is_some_and(Directory::is_copy);
     let state = directory.as_ref().and_then(Directory::state);
     let is_recovered = state.is_some();
     if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
@@ -176,6 +179,9 @@ fn run(
     let store = handler.clone();
     cli::end_node_on_signals(&node, move || store.at_risk());
     let mut peers = options.node.peers(&node);
+    if is_copy && !options.node.names_peers() {
+        peers.clear();
+    }
     if is_recovered {
         handler.find_members(&peers)?;
         peers = vec![node.location().clone()];

@@ -4,9 +4,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::common::load::rounds;
-use crate::common::{SOON, ended, eventually, run};
+use crate::common::network::free_port;
+use crate::common::stores::settle;
+use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
 use crate::durable::{Durable, put, value};
 use parking_lot::Mutex;
 use thrifty_p2p::store::durable::directory::Directory;
@@ -108,6 +111,45 @@ fn copy(from: &Path, to: &Path) {
             false => drop(fs::copy(&path, &target).unwrap()),
         }
     }
+}
+
+#[test]
+fn a_copy_does_not_join_through_an_exported_peer_or_a_reused_cluster_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let [original, backup] = ["original", "backup"].map(|name| folder.path().join(name));
+    let first = NodeProcess::start("storeserver", &["--bootstrap", "--network", "prod"]);
+    let mut second = NodeProcess::start(
+        "storeserver",
+        &["-h", first.at(), "--data", original.to_str().unwrap()],
+    );
+    settle([&first, &second]);
+    second.kill();
+    copy(&original, &backup);
+
+    let start_copy = |options: &[&str]| {
+        let mut command = Command::new(program("storeserver"));
+        command.env("THRIFTY_PEER", first.at());
+        command
+            .args([
+                "--port",
+                &free_port().to_string(),
+                "--data",
+                backup.to_str().unwrap(),
+            ])
+            .args(options);
+        NodeProcess::spawn_command(command, "the copy".into())
+    };
+    for (options, advice) in [
+        (&[][..], "only if -h names a member"),
+        (&["--restore-as", "prod"][..], "a different name"),
+    ] {
+        let mut refused = start_copy(options);
+        assert_eq!(refused.wait().code(), Some(2));
+        refused.wait_for(advice);
+    }
+    let mut replacement = start_copy(&["-h", first.at()]);
+    replacement.wait_until_it_serves();
+    settle([&first, &replacement]);
 }
 
 #[test]

@@ -200,6 +200,11 @@ impl Directory {
         self.origin
     }
 
+    /// Returns true if the files were copied from the directory in which the state was saved.
+    pub(crate) fn is_copy(&self) -> bool {
+        matches!(self.origin, Origin::Copy | Origin::CopyBesideOriginal)
+    }
+
     /// Sets the node id and the address that are saved with every later state.
     pub(crate) fn set_identity(&mut self, node: u64, address: Location) {
         self.identity = Some(Identity::new(node, address, &self.path));
@@ -210,8 +215,10 @@ impl Directory {
     /// cluster.
     ///
     /// # Errors
-    /// Returns [`Error::Data`] if the directory has no saved state.
+    /// Returns [`Error::Data`] if the directory has no saved state, and [`Error::Usage`] if it is a copy from a
+    /// cluster of that name, which it would then join.
     pub(crate) fn assign_to(&mut self, network: &str) -> Result<bool, Error> {
+        let is_copy = self.is_copy();
         let Some(state) = &mut self.state else {
             return Err(Error::Data(format!(
                 "there is nothing to restore in {}, because it has no file {STATE}; check the path",
@@ -219,7 +226,13 @@ impl Directory {
             )));
         };
         if state.network == network {
-            return Ok(false);
+            if !is_copy {
+                return Ok(false);
+            }
+            return Err(Error::Usage(format!(
+                "{} is a copy from the cluster {network}, so --restore-as needs a different name",
+                self.path.display()
+            )));
         }
         state.network = network.to_owned();
         (self.identity, self.origin) = (None, Origin::OtherCluster);
