@@ -5,7 +5,7 @@
 //! store that is served has no other member. A [`MethodFilter`] excludes some methods from some
 //! targets: those that call at once (`ping_req`), that wait for other members, that would add
 //! members to the served store, or that end it (`die`). Each of them except `ping_req` is a part
-//! of another target. The arguments of `ping_req` are those of `join`.
+//! of another target. The arguments of `ping_req` are those of `join`. No target runs [`CALLS_MEMBERS`].
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
@@ -31,6 +31,9 @@ use thrifty_p2p::store::store::Store;
 
 use super::decoder::{Bytes, Coverage, Decoder, depth, kind, method, protocol};
 
+/// The methods that no target runs, because they make a node call the members that an input has named.
+const CALLS_MEMBERS: [&str; 2] = ["health_examine", "health_verdict"];
+
 /// Excludes some methods of a processor: their arguments are read, and nothing is done.
 struct MethodFilter<P> {
     processor: P,
@@ -44,7 +47,8 @@ impl<P: TProcessor> TProcessor for MethodFilter<P> {
         output: &mut dyn TOutputProtocol,
     ) -> thrift::Result<()> {
         let header = input.read_message_begin()?;
-        if self.excluded.contains(&header.name.as_str()) {
+        let name = header.name.as_str();
+        if self.excluded.contains(&name) || CALLS_MEMBERS.contains(&name) {
             input.skip(TType::Struct)?;
             return Err("excluded".into());
         }
