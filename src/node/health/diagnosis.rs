@@ -89,6 +89,11 @@ impl Sample {
         answer.delay <= noise.delay && answer.sync_time <= noise.sync_time && !answer.is_isolated
     }
 
+    /// Returns true if the member accepted the connection, but was slow to answer or did not answer.
+    pub fn is_delayed(self) -> bool {
+        self != Sample::NoConnection && self.measured().delay > Tolerance::NOISE.delay
+    }
+
     /// Returns the measurements. A failed probe has only a delay, which is the longest possible.
     fn measured(self) -> Answer {
         match self {

@@ -22,7 +22,7 @@ const PROBES: u32 = 5;
 const PROBE_SPACING: Duration = Duration::from_millis(400);
 
 /// The number of members that a node examines at the same time.
-const MAX_EXAMINATIONS: usize = 3;
+const MAX_EXAMINATIONS: usize = 2;
 
 /// After voting to remove one member, an examiner votes to remove no other member for this long. That is enough
 /// for the verdict to be delivered and for the member's DOWN record to arrive.
@@ -102,7 +102,9 @@ impl Node {
                 Diagnosis::Inconclusive => None,
                 Diagnosis::Faulty(fault) => Some(fault.to_string()),
             }
-        } else if self.is_out_of_service() || self.shared.health.reconnections.lock().is_flapping()
+        } else if !self.is_fit_to_examine()
+            || !self.has_contact()
+            || self.shared.health.reconnections.lock().is_flapping()
         {
             // The member does not stand out if this node has the same trouble.
             None
@@ -124,8 +126,7 @@ impl Node {
             });
             return result.lock().unwrap_or(Diagnosis::Inconclusive);
         }
-        // A node that is faulty itself is no judge of others.
-        if running.len() >= MAX_EXAMINATIONS || self.is_out_of_service() {
+        if running.len() >= MAX_EXAMINATIONS || !self.is_fit_to_examine() {
             return Diagnosis::Inconclusive;
         }
         let result = running.entry(member.clone()).or_default().clone();

@@ -20,7 +20,7 @@ const FLAPPING_TIME: Duration = Duration::from_secs(3);
 
 /// The pause between two requests to the examiners. The node may have declared them down while it was cut off,
 /// and needs a moment to add them again.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_millis(300);
 
 const FAULT: &str = "it keeps losing contact with the other members";
 

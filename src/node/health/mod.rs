@@ -45,6 +45,7 @@ mod review;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use self::examiner::Examiner;
 use self::flapping::Reconnections;
@@ -54,7 +55,10 @@ pub use self::probe::Vitals;
 use self::review::Reviews;
 use super::Node;
 use crate::location::Location;
-use crate::sys::Mutex;
+use crate::sys::{Instant, Mutex};
+
+/// How long a node takes no part in health checks after it has found that it is overloaded itself.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(3);
 
 /// The state of a node's health checks. Each lock is held briefly, and never during a call.
 #[derive(Default)]
@@ -65,6 +69,8 @@ pub(super) struct Health {
     own: Mutex<OwnHealth>,
     /// When this node last regained contact with its peers.
     reconnections: Mutex<Reconnections>,
+    /// When this node last found that it is slow to answer its own probe.
+    overloaded_at: Mutex<Option<Instant>>,
     /// The reviews that this node runs as an accuser.
     reviews: Mutex<Reviews>,
     /// The examinations that this node runs for accusers, and its vote.
@@ -79,5 +85,12 @@ impl Node {
     /// the ring and owns no keys. Never blocks.
     pub fn is_out_of_service(&self) -> bool {
         self.shared.health.is_out_of_service.load(SeqCst)
+    }
+
+    /// Returns true if this node may accuse and examine others. A node that is faulty or overloaded itself is no
+    /// judge, and its probes would add to the load that makes everybody look slow.
+    fn is_fit_to_examine(&self) -> bool {
+        let overloaded_at = *self.shared.health.overloaded_at.lock();
+        !self.is_out_of_service() && overloaded_at.is_none_or(|at| at.elapsed() >= OVERLOAD_PAUSE)
     }
 }

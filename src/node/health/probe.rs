@@ -29,6 +29,14 @@ pub struct Vitals {
 impl Node {
     /// Probes `member` over a new, direct connection. Blocks for a few [`PROBE_TIMEOUT`]s at most.
     pub(super) fn probe_health(&self, member: &Location) -> Sample {
+        let sample = self.take_sample(member);
+        if member == self.location() && sample.is_delayed() {
+            *self.shared.health.overloaded_at.lock() = Some(Instant::now());
+        }
+        sample
+    }
+
+    fn take_sample(&self, member: &Location) -> Sample {
         if !self.knows_health_checks(member) {
             return Sample::Unknown;
         }
@@ -52,7 +60,11 @@ impl Node {
         // A member may be in another region, which is no fault. Its distance is the time of the fastest
         // exchange with it, so a member that has become slow since it joined is not excused.
         let fastest = self.read(|membership| membership.fastest_exchange(member));
-        let distance = fastest.unwrap_or(started.elapsed());
+        let distance = if member == self.location() {
+            Duration::ZERO
+        } else {
+            fastest.unwrap_or(started.elapsed())
+        };
         match client.health_probe(vec![0; PADDING]) {
             Ok(reply) => Sample::Answered(Answer {
                 // An exchange takes two round trips and a probe takes three. TLS adds one to each. Twice the

@@ -16,8 +16,10 @@ use crate::sys::{Instant, thread};
 /// The number of reviews that a node runs at the same time.
 const MAX_REVIEWS: usize = 4;
 
-/// The pause between two reviews of the same member by one node.
-const REVIEW_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two reviews of the same member by one node, for each member of the cluster. A larger
+/// cluster has more accusers, so it finds a fault just as fast, and its probes grow only with its size.
+const REVIEW_PAUSE_PER_MEMBER: Duration = Duration::from_millis(400);
+const MAX_REVIEW_PAUSE: Duration = Duration::from_secs(20);
 
 /// A fault must persist through this many examinations in a row, so that a brief stall removes nobody.
 const EXAMINATIONS: usize = 3;
@@ -47,10 +49,11 @@ enum Stage {
 }
 
 impl Reviews {
-    /// Registers a new review of `member`. Returns false if none may start now.
-    fn begin(&mut self, member: &Location) -> bool {
+    /// Registers a new review of `member`. Returns false if none may start now. `pause` is the time that must
+    /// have passed since the last review of that member.
+    fn begin(&mut self, member: &Location, pause: Duration) -> bool {
         self.0
-            .retain(|_, stage| !matches!(stage, Stage::Ended(at) if at.elapsed() >= REVIEW_PAUSE));
+            .retain(|_, stage| !matches!(stage, Stage::Ended(at) if at.elapsed() >= pause));
         let running = self
             .0
             .values()
@@ -67,9 +70,16 @@ impl Node {
     /// Starts a review of `member`, which may be this node, on a thread of its own. Does nothing if such a
     /// review is running or has just ended. Does not block.
     pub(crate) fn request_review(&self, member: &Location) {
+        // A node that asks for its own review has no other accusers, and makes no probes itself.
+        let is_own = member == self.location();
+        if !is_own && !self.is_fit_to_examine() {
+            return;
+        }
+        let accusers = if is_own { 1 } else { self.ring().len() as u32 };
+        let pause = MAX_REVIEW_PAUSE.min(REVIEW_PAUSE_PER_MEMBER * accusers);
         if !self.may_review(member)
             || !self.knows_health_checks(member)
-            || !self.shared.health.reviews.lock().begin(member)
+            || !self.shared.health.reviews.lock().begin(member, pause)
         {
             return;
         }
