@@ -57,6 +57,10 @@ const SLOW_CALL: Duration = Duration::from_millis(200);
 /// The maximum number of messages that one call has in flight at a time.
 const PARALLEL: usize = 8;
 
+/// After asking a node whether it can reach a member, the client asks no such question for this multiple of the
+/// time that the answer took.
+const PAUSE_PER_QUESTION: u32 = 3;
+
 /// Holds a client's connections to the nodes, and its view of the cluster.
 pub struct Router {
     primaries: Pool<Client>,
@@ -86,6 +90,8 @@ struct Known {
     failed: BTreeMap<Location, Instant>,
     /// A topology that is fetched before this time is relayed.
     relay_until: Instant,
+    /// Until this time, no node is asked whether it can reach a member that the client cannot reach.
+    next_question_at: Instant,
 }
 
 impl Known {
@@ -96,6 +102,7 @@ impl Known {
             stale_at: now,
             failed: BTreeMap::new(),
             relay_until: now,
+            next_question_at: now,
         }
     }
 
@@ -420,13 +427,18 @@ impl Router {
         let contact = topology.contact();
         let has_witness = contact != node && !failed.contains(contact);
         let is_news = topology.nodes().contains(node) && !failed.contains(node);
-        if matches!(error, Error::Refused(..) | Error::Unreachable(..))
-            && has_witness
-            && is_news
-            && reaches(&self.liveness.watched_dialer(), contact, node)
+        let is_unconnectable = matches!(error, Error::Refused(..) | Error::Unreachable(..));
+        let asked_at = Instant::now();
+        if !is_unconnectable || !has_witness || !is_news || asked_at < self.known().next_question_at
         {
+            return;
+        }
+        let must_relay = reaches(&self.liveness.watched_dialer(), contact, node);
+        let (now, mut known) = (Instant::now(), self.known());
+        // Without a pause, a call would wait for one slow answer for each unreachable member of the cluster.
+        known.next_question_at = now + (now - asked_at) * PAUSE_PER_QUESTION;
+        if must_relay {
             debug!("sending all calls through {contact}, because it can reach {node}");
-            let (now, mut known) = (Instant::now(), self.known());
             (known.relay_until, known.stale_at) = (now + RELAY_TIME, now);
         }
     }
