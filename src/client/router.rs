@@ -145,12 +145,13 @@ impl Router {
             peers,
         };
         let topology = router.first_topology()?;
-        let is_member = topology.nodes().contains(topology.contact());
-        router.adopt(topology);
-        if !is_member {
+        if topology.nodes().contains(topology.contact()) {
+            router.adopt(topology);
+        } else {
             // The peer may be a forwarded port. The members' addresses could then even lead to another cluster on
-            // this side of the port, so they must be checked before they get a call.
-            router.refresh();
+            // this side of the port, so they get no call until the first call has refreshed the topology.
+            router.adopt(topology.relayed());
+            router.known().stale_at = Instant::now();
         }
         Ok(router)
     }

@@ -31,7 +31,7 @@ const SCREENING_PAUSE: Duration = Duration::from_millis(200);
 /// How long a review waits for a member that has been declared down to come back.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The pause between two checks of the ring, and between two attempts to deliver a verdict.
+/// The pause between two checks of the ring.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// The reviews that a node has started, by member.
@@ -177,11 +177,17 @@ impl Node {
             && Instant::now() < deadline
             && let Some(generation) = self.generation_of(member)
         {
+            // The findings are some seconds old. A member that has only hung may have recovered since then. It
+            // gets a moment to regain contact, and must then still look faulty.
+            thread::sleep(SCREENING_PAUSE);
+            if !self.fails_screening(member) {
+                return;
+            }
             let delivered = self.call(PROBE_TIMEOUT, member, |client| {
                 client.health_verdict(generation, fault.to_owned(), can_be_spared)
             });
             match delivered {
-                Err(e) if e.is_unreachable() => thread::sleep(RETRY),
+                Err(e) if e.is_unreachable() => debug!("cannot deliver a verdict yet: {e}"),
                 Err(e) => return self.on_failed_health_call(member, &e),
                 Ok(()) => return,
             }
@@ -191,14 +197,20 @@ impl Node {
     /// Returns true if this node finds a fault in `member` by itself. Most calls are slow for other reasons,
     /// and these cheaper checks keep them from occupying the examiners.
     fn find_fault_alone(&self, member: &Location) -> bool {
-        if !self.seems_worse_than_this_node(member) {
-            thread::sleep(SCREENING_PAUSE);
-            if !self.seems_worse_than_this_node(member) {
-                return false;
-            }
+        if !self.fails_screening(member) {
+            return false;
         }
         self.set_stage(member, Stage::Examining);
         self.wait_for_return(member) && matches!(self.examine(member), Diagnosis::Faulty(_))
+    }
+
+    /// Returns true if either of two quick probes suggests a fault in `member`.
+    fn fails_screening(&self, member: &Location) -> bool {
+        if self.seems_worse_than_this_node(member) {
+            return true;
+        }
+        thread::sleep(SCREENING_PAUSE);
+        self.seems_worse_than_this_node(member)
     }
 
     /// Compares a single probe of `member` with a single probe of this node.

@@ -430,6 +430,20 @@ fn a_node_that_is_out_of_service_exits_at_once_when_it_is_told_to_leave() {
 }
 
 #[test]
+fn a_node_that_has_hung_once_returns_without_a_probation() {
+    long_test!();
+    simulate_seeds(8, |seed| {
+        let cluster = Cluster::of(5, "");
+        cluster.stop(5);
+        sleep(ms(4_500 + 500 * seed));
+        cluster.resume(5);
+        sleep(RECOVERY_TIME);
+        assert_nobody_was_removed();
+        cluster.settle();
+    });
+}
+
+#[test]
 fn nobody_is_removed_for_a_hiccup_of_its_disk() {
     long_test!();
     in_both_modes(|mode, nodes| {
