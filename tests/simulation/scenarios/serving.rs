@@ -142,6 +142,7 @@ fn many_batches_for_a_slow_primary_hold_up_no_early_one_for_another() {
                 .map(key_at),
         );
         let early = keys[1].clone();
+        let samples = [(10, quick), (11, quick)].map(key_at);
         scene.spoil(
             &[CLIENT],
             &[slow],
@@ -151,7 +152,13 @@ fn many_batches_for_a_slow_primary_hold_up_no_early_one_for_another() {
             let writes = keys
                 .iter()
                 .map(|it| (Key::new(it.as_bytes()), Some(vec![0; 530_000].into())));
-            RingClient::connect(&location(quick))?.write_many(&Vec::from_iter(writes))
+            // A new client sends little at once, until it has measured its link.
+            let client = RingClient::connect(&location(quick))?;
+            let samples = samples
+                .iter()
+                .map(|it| (Key::new(it.as_bytes()), Some(vec![0; 200_000].into())));
+            client.write_many(&Vec::from_iter(samples))?;
+            client.write_many(&Vec::from_iter(writes))
         });
         assert!(eventually(ms(2_000), || client(quick)
             .get(early.as_bytes())
