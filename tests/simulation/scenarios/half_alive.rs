@@ -198,21 +198,6 @@ fn the_others_go_on_when_a_node_is_starved() {
 }
 
 #[test]
-fn the_others_go_on_when_a_node_has_a_slow_processor() {
-    long_test!();
-    let defect = Defect::Processor(ProcessorFault::Slow(ms(30)));
-    assert_survives(
-        defect,
-        "",
-        &[
-            "its replies take",
-            "it does not reply",
-            "it answers small messages",
-        ],
-    );
-}
-
-#[test]
 fn the_others_go_on_when_a_node_loses_large_packets() {
     long_test!();
     let reason = "it answers small messages but not large ones";

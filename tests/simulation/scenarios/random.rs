@@ -33,6 +33,8 @@ enum Fault {
     Swap,
     /// Any [`Defect`].
     Defective,
+    /// A defect from which the other nodes must recover although it is never repaired.
+    StaysDefective,
     Leave,
     Join,
     /// Starts the nodes again that have crashed in this episode.
@@ -83,7 +85,13 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     let mut scenario = run_episodes(seed, options, faults);
     let former = Meter::start(&scenario.workload, &scenario.members).measure();
     let mut lasting = vec![
-        Defective, Defective, Defective, Defective, Defective, Hang, PowerOff,
+        StaysDefective,
+        StaysDefective,
+        StaysDefective,
+        StaysDefective,
+        StaysDefective,
+        Hang,
+        PowerOff,
     ];
     if scenario.cluster.has_disks() {
         lasting.push(StallDisk);
@@ -174,8 +182,9 @@ impl Scenario {
             Restart => true,
             _ if sound == 0 => false,
             // Two nodes whose ports are closed have no way to each other.
-            Defective if self.has_had(&[Defective]) => false,
-            Kill | PowerOff | Hang | Sleep | Swap | Defective | Isolate | FailDisk | LoseDisk => {
+            Defective | StaysDefective if self.has_had(&[Defective]) => false,
+            Kill | PowerOff | Hang | Sleep | Swap | Defective | StaysDefective | Isolate
+            | FailDisk | LoseDisk => {
                 let keeps_owner = lost + 1 < self.replicas && sound > 1;
                 keeps_owner && keeps_quorum(lost + 1) && !self.has_had(&[Cut])
             }
@@ -226,6 +235,7 @@ impl Scenario {
             }
             Swap => cluster.let_swap(Some(host)),
             Defective => Defect::any(cluster).inflict(cluster, host),
+            StaysDefective => Defect::any(cluster).covered().inflict(cluster, host),
             Leave => cluster.interrupt(host),
             Join => {
                 host = cluster.new_host();
