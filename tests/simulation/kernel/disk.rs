@@ -16,6 +16,7 @@ use std::time::Duration;
 use thrifty_p2p::sys::simulated::thread::sleep;
 
 use super::chance::{below, ms, one_in, up_to};
+use super::scheduler::now;
 
 /// A disk writes so many bytes at once.
 const SECTOR: usize = 512;
@@ -48,6 +49,8 @@ pub struct Disk(Mutex<Synced>);
 struct Synced {
     health: Health,
     names: Files,
+    /// When the sync began that made `names` durable.
+    names_at: Duration,
     /// By inode. Each file stays open, so that no other one gets its number.
     contents: BTreeMap<u64, (File, Vec<u8>)>,
 }
@@ -172,9 +175,13 @@ impl Disk {
             self.wait_for_sync()?;
             self.synced().contents.insert(inode(&file), (file, bytes));
         } else if path.join("lock").exists() {
-            let names = small_files(&path);
+            let (names, began) = (small_files(&path), now());
             self.wait_for_sync()?;
-            self.synced().names = names;
+            // Two syncs of the directory can end out of order. The slower one must not bring old names back.
+            if began >= self.synced().names_at {
+                let mut synced = self.synced();
+                (synced.names, synced.names_at) = (names, began);
+            }
             self.forget_removed_files();
         }
         Ok(())

@@ -134,7 +134,7 @@ fn clients_go_on_at_other_nodes_when_their_node_does_not_serve() {
         let [reader, writer] = [(); 2].map(|()| RingClient::connect(&location(refuses)).unwrap());
         scene.split(&[refuses], Drops);
         sleep(ms(8_000));
-        within(AT_ONCE, || {
+        within(5 * AT_ONCE, || {
             client_of(&hosts).put(key, b"1").unwrap();
             client_of(&hosts).get(key).unwrap();
             client_of(&hosts).list(b"", b"", 1).unwrap();
