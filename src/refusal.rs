@@ -38,12 +38,16 @@ pub enum RefusalKind {
     Invalid,
     /// The write was rolled back, for example because it raced with another write. A new write may succeed.
     Aborted,
+    /// An increment found a value that is not a signed 64-bit decimal number.
+    NotANumber,
+    /// The result of an increment would not fit into a signed 64-bit number.
+    Overflow,
     /// The node did not send a kind, or sent one that this version does not know.
     Other,
 }
 
 /// The number on the wire for each kind. `Other` has none.
-const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 7] = [
+const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 9] = [
     (
         RefusalKind::OutcomeUnknown,
         wire::RefusalKind::OUTCOME_UNKNOWN,
@@ -54,6 +58,8 @@ const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 7] = [
     (RefusalKind::Unsupported, wire::RefusalKind::UNSUPPORTED),
     (RefusalKind::Invalid, wire::RefusalKind::INVALID),
     (RefusalKind::Aborted, wire::RefusalKind::ABORTED),
+    (RefusalKind::NotANumber, wire::RefusalKind::NOT_A_NUMBER),
+    (RefusalKind::Overflow, wire::RefusalKind::OVERFLOW),
 ];
 
 impl RefusalKind {

@@ -45,6 +45,10 @@ enum RefusalKind {
     INVALID = 6,
     /** The write was rolled back, for example because it raced with another. A new write may succeed. */
     ABORTED = 7,
+    /** An increment found a value that is not a signed 64-bit decimal number. */
+    NOT_A_NUMBER = 8,
+    /** The result of an increment would not fit into a signed 64-bit number. */
+    OVERFLOW = 9,
 }
 
 /**
@@ -106,6 +110,37 @@ struct Write {
     8: optional i64 ttl,
 }
 
+/** How the primary derives a key's new entry from its current entry. Each kind assigns a new version. */
+enum UpdateKind {
+    /** An ordinary write or deletion, as in `write_many`. */
+    PLAIN = 1,
+    /**
+     * Adds `Update.amount` to the value, which must be a signed 64-bit number in its shortest decimal
+     * form. A missing key counts as 0. The key keeps its expiry, and `Write.ttl` applies only if the key
+     * has no value. The write must have neither `value` nor `if_version`.
+     */
+    INCREMENT = 2,
+    /**
+     * Keeps the value, and replaces the expiry by `Write.ttl`. If the key has no value, it still has
+     * none afterwards, and `WriteResult.existed` is false. The write must have no `value`.
+     */
+    TOUCH = 3,
+    /** Writes `Write.value`. The key keeps its expiry, and `Write.ttl` applies only if it has no value. */
+    KEEP_TTL = 4,
+}
+
+/**
+ * A write that may depend on the key's current entry. Updates have methods of their own, so that an older
+ * node cannot mistake one for a plain write or a deletion. All kinds but PLAIN are refused as UNSUPPORTED
+ * while the cluster has legacy nodes or nodes with a feature level below 1.
+ */
+struct Update {
+    1: UpdateKind kind,
+    2: Write write,
+    /** The number that an INCREMENT adds, which may be negative. */
+    3: optional i64 amount,
+}
+
 /** The result of one write. Check `refused` first, then `differs`. */
 struct WriteResult {
     /**
@@ -127,6 +162,8 @@ struct WriteResult {
     4: bool differs,
     /** The kind of the refusal, if `refused` is present. */
     5: optional RefusalKind refusal_kind,
+    /** For an increment, the key's number directly after it. A retry returns the same number. */
+    6: optional i64 number,
 }
 
 /** One key in a listing. Only keys that have a value are listed. */
@@ -177,6 +214,11 @@ struct Topology {
     3: list<NodeId> read_members,
     /** The service type, followed by a slash and the cluster's id if it has one. */
     4: string network,
+    /**
+     * The lowest feature level among the members (see `RebalanceStatus.feature_level`). It is 0 if it
+     * is absent, and while the ring has legacy nodes.
+     */
+    5: optional i32 feature_level,
 }
 
 /** The results of writes that were sent to their primary. */
@@ -322,6 +364,12 @@ struct HeldCopy {
 
 /* ---------- Part 3: types that nodes send to each other ---------- */
 
+/** An increment, and the key's number directly after it. */
+struct Sum {
+    1: WriteId id,
+    2: i64 number,
+}
+
 /** A write that a primary sends to another replica of its key. */
 struct Copy {
     /** Must be set. It is declared optional so that a missing key is not read as the empty key. */
@@ -350,6 +398,11 @@ struct Copy {
      * between `replaces` and `version` was skipped, and never took effect.
      */
     11: optional i64 replaces,
+    /**
+     * The increments that this write combines, in order. The last one has the id `id`. They share the
+     * version and the result, and take effect together or not at all.
+     */
+    12: optional list<Sum> sums,
 }
 
 /** Says why a replica did not keep one of the writes in a `replicate` call. */
@@ -422,6 +475,8 @@ struct RebalanceStatus {
      * an older node could mistake such a state for the newest one.
      */
     15: optional Saved saved_in_join,
+    /** Says which operations the sender supports. Level 1 adds updates. It is 0 if it is absent. */
+    16: optional i32 feature_level,
 }
 
 /** The placements that an admitted node is using. A joining node adopts them. */
@@ -512,6 +567,8 @@ struct RecentWrite {
      * effect only if its key still has this version once the puller has copied all keys.
      */
     7: bool is_from_disk,
+    /** For an increment, the key's number directly after it. */
+    8: optional i64 number,
 }
 
 /** One page of cached results for the keys that the puller replicates. */
@@ -651,10 +708,25 @@ service Store extends locator.Locator {
     WriteResult unset_if(1: binary key, 2: i64 version) throws (1: Refused refused),
 
     /**
+     * Adds `amount` to a counter, and returns the new number. If this creates the key, it expires after
+     * `ttl` milliseconds, or never if `ttl` is 0. `UpdateKind` describes this method and the next two.
+     *
+     * Each call is a separate write. To retry safely after a broken connection, or to add a condition to
+     * one of the next two methods, use `update_many`.
+     */
+    i64 increment(1: binary key, 2: i64 amount, 3: i64 ttl) throws (1: Refused refused),
+    /** Makes a value expire after `ttl` milliseconds, or never if `ttl` is 0. Returns false if there is none. */
+    bool touch(1: binary key, 2: i64 ttl) throws (1: Refused refused),
+    /** Writes a value that keeps the key's expiry, and returns its version. */
+    i64 write_keeping_ttl(1: binary key, 2: binary value) throws (1: Refused refused),
+
+    /**
      * Writes or deletes several keys, and returns one result for each write. The call is not atomic:
      * each write succeeds or fails by itself. If the call throws, it has written nothing.
      */
     list<WriteResult> write_many(1: list<Write> writes) throws (1: Refused refused),
+    /** Works like `write_many`, but also takes increments, touches and writes that keep the expiry. */
+    list<WriteResult> update_many(1: list<Update> updates) throws (1: Refused refused),
     /**
      * Reads several keys. If their values do not fit into one reply, it returns results for the first
      * keys only (at least one). Ask again for the rest.
@@ -688,6 +760,8 @@ service Store extends locator.Locator {
      * the caller may have turned to another primary. With no writes, the call just returns the clock.
      */
     PrimaryReply write_as_primary(1: list<Write> writes, 2: i64 generation) throws (1: Refused refused),
+    /** Works like `write_as_primary`, but takes updates. */
+    PrimaryReply update_as_primary(1: list<Update> updates, 2: i64 generation) throws (1: Refused refused),
     /** Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. */
     NodeStats stats(1: bool count_primary),
     /** Returns what this node holds for a key, whether or not it is one of the key's replicas. */

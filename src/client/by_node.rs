@@ -10,7 +10,7 @@ use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;
 use crate::store::request::{WriteReply, WriteRequest};
 use crate::store::types::Client;
-use crate::store::wire::from_request;
+use crate::store::wire::{from_request, has_updates, to_updates};
 use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::Instant;
 
@@ -73,7 +73,12 @@ fn send(
         is_retry: Some(request.is_retry || was_sent),
         ..from_request(request, (time(request.started), time(request.deadline)))
     };
-    let results = client.write_many(requests.iter().map(write).collect())?;
+    let writes = requests.iter().map(write).collect();
+    let results = if has_updates(requests) {
+        client.update_many(to_updates(requests, writes))?
+    } else {
+        client.write_many(writes)?
+    };
     Ok(results.into_iter().map(WriteReply::from).collect())
 }
 

@@ -28,6 +28,7 @@ mod router;
 pub(crate) mod scan;
 pub(crate) mod topology;
 pub(crate) mod unwritten;
+mod updates;
 mod values;
 
 use std::cell::{Cell, OnceCell};
@@ -47,7 +48,7 @@ use crate::locator::TLocatorSyncClient;
 use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
-use crate::store::request::{Condition, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::request::{Executed, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
 use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
@@ -241,20 +242,23 @@ impl StoreClient {
         })
     }
 
-    /// Sends a write with a unique id, so that a retry after a broken connection is not applied twice.
     fn write(
         &self,
         key: &[u8],
         value: Option<Value>,
         if_version: Option<i64>,
     ) -> Result<WriteOutcome, Error> {
+        Ok(self.execute(key, value, Terms::write(if_version))?.outcome)
+    }
+
+    /// Sends a write with a unique id, so that a retry after a broken connection is not applied twice.
+    fn execute(&self, key: &[u8], value: Option<Value>, terms: Terms) -> Result<Executed, Error> {
         // With several nodes, the deadline is later, which leaves time to try another node after a timeout.
         let time = match self.nodes().len() {
             1 => TIMEOUTS.reply,
             _ => CLIENT_TIMEOUT,
         };
-        let mut request = WriteRequest::new((key.to_vec(), value), self.ids.next(), time);
-        request.condition = if_version.map(Condition::Version);
+        let request = WriteRequest::new((key.to_vec(), value), self.ids.next(), time).with(terms);
         let (requests, was_sent) = ([request], Cell::new(false));
         let attempt = |node: &Location| match by_node::write(&self.pool, node, &requests, &was_sent)
         {

@@ -30,7 +30,9 @@ use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, Placement};
 use crate::store::reading::list::list;
 use crate::store::reading::network_scan::{Network, SETTLE_TIMEOUT};
-use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::request::{
+    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+};
 use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
 use crate::store::versions::Value;
 use crate::store::writing::forwarder::WriteForwarder;
@@ -195,10 +197,18 @@ impl RingClient {
         value: Option<Value>,
         if_version: Option<i64>,
     ) -> Result<WriteOutcome, Error> {
+        Ok(self.execute(key, value, Terms::write(if_version))?.outcome)
+    }
+
+    /// Executes one write of any kind.
+    pub(super) fn execute(
+        &self,
+        key: &[u8],
+        value: Option<Value>,
+        terms: Terms,
+    ) -> Result<Executed, Error> {
         check_size(key, value.as_deref())?;
-        let condition = if_version.map(Condition::Version);
-        let (mut results, _, failure) =
-            self.write_until_done(&[(Key::new(key), value)], condition)?;
+        let (mut results, _, failure) = self.write_until_done(&[(Key::new(key), value)], terms)?;
         let late = || Err(failure.unwrap_or_else(|| self.router.no_primary()));
         results.pop().flatten().unwrap_or_else(late)
     }
@@ -276,7 +286,9 @@ impl RingClient {
         let indexes = writes.iter().enumerate();
         let last: BTreeMap<&[u8], usize> = indexes.map(|(at, (key, _))| (key.bytes, at)).collect();
         let sent: Vec<Mutation<'_>> = last.values().map(|at| writes[*at].clone()).collect();
-        let results = self.write_until_done(&sent, None).map_err(first)?;
+        let results = self
+            .write_until_done(&sent, Terms::default())
+            .map_err(first)?;
         existed(last, results)
     }
 
@@ -284,14 +296,13 @@ impl RingClient {
     fn write_until_done(
         &self,
         writes: &[Mutation<'_>],
-        condition: Option<Condition>,
+        terms: Terms,
     ) -> Result<WriteResults, Error> {
         let keys: Vec<Key<'_>> = writes.iter().map(|(key, _)| *key).collect();
         let size = |index: usize| size_of(&writes[index]);
         let open = writes.iter().zip(self.ids.several());
-        let open = open.map(|((key, value), id)| WriteRequest {
-            condition,
-            ..WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO)
+        let open = open.map(|((key, value), id)| {
+            WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO).with(terms)
         });
         let open = Mutex::new(open.collect::<Vec<_>>());
         let call = |batch: &KeyBatch<'_>| self.attempt_batch(&open, batch);
@@ -316,7 +327,7 @@ impl RingClient {
         &self,
         open: &Mutex<Vec<WriteRequest>>,
         batch: &KeyBatch<'_>,
-    ) -> Result<Vec<Option<Result<WriteOutcome, Error>>>, Error> {
+    ) -> Result<Vec<Option<Result<Executed, Error>>>, Error> {
         let mut requests = Vec::with_capacity(batch.indexes.len());
         let mut writes = open.lock();
         for index in &batch.indexes {
@@ -349,7 +360,7 @@ impl RingClient {
         target: Target<'_>,
         requests: Vec<WriteRequest>,
         was_sent: &Cell<bool>,
-    ) -> Result<Vec<Option<Result<WriteOutcome, Error>>>, Error> {
+    ) -> Result<Vec<Option<Result<Executed, Error>>>, Error> {
         let replies = match target {
             Target::Primary(_) => self.writes.send(requests),
             Target::Proxy(node) => {

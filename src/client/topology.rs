@@ -35,6 +35,8 @@ pub struct Topology {
     is_routed_by_nodes: bool,
     /// The cluster's service type and id. Empty until a node has replied.
     network: String,
+    /// The lowest [feature level](crate::store::features) among the members.
+    pub feature_level: i32,
 }
 
 /// Whether a call reads or writes its keys.
@@ -77,6 +79,7 @@ impl Topology {
             is_relayed: false,
             is_routed_by_nodes: true,
             network: String::new(),
+            feature_level: 0,
         }
     }
 
@@ -97,6 +100,7 @@ impl Topology {
             is_relayed: false,
             is_routed_by_nodes: reply.has_legacy.unwrap_or(false),
             network: reply.network.unwrap_or_default(),
+            feature_level: reply.feature_level.unwrap_or(0),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::error::Error;
 use crate::refusal::RefusalKind;
-use crate::store::request::WriteOutcome;
+use crate::store::request::Executed;
 use crate::sys::Instant;
 
 /// The reason why a batch of writes did not complete.
@@ -42,11 +42,7 @@ fn is_late(error: &Error) -> bool {
 
 /// The outcome of a batch of writes, in three parts: the result of each write (`None` if it got no result in
 /// time), the time until which those writes may still take effect, and the reason why they got no result.
-pub(super) type WriteResults = (
-    Vec<Option<Result<WriteOutcome, Error>>>,
-    Instant,
-    Option<Error>,
-);
+pub(super) type WriteResults = (Vec<Option<Result<Executed, Error>>>, Instant, Option<Error>);
 
 /// Returns whether each key had a value before, provided that all writes succeeded. `sent` maps each key to
 /// the index of its write.
@@ -67,7 +63,7 @@ pub(super) fn existed(
                     failure = Some(e);
                 }
             }
-            Some(Ok(outcome)) => has_value.push((key, outcome.existed)),
+            Some(Ok(done)) => has_value.push((key, done.outcome.existed)),
             Some(Err(e)) if refused.as_ref().is_none_or(|(first, _)| at < *first) => {
                 refused = Some((at, e));
             }

@@ -52,6 +52,10 @@ impl RefusalKind {
   pub const INVALID: RefusalKind = RefusalKind(6);
   /// The write was rolled back, for example because it raced with another. A new write may succeed.
   pub const ABORTED: RefusalKind = RefusalKind(7);
+  /// An increment found a value that is not a signed 64-bit decimal number.
+  pub const NOT_A_NUMBER: RefusalKind = RefusalKind(8);
+  /// The result of an increment would not fit into a signed 64-bit number.
+  pub const OVERFLOW: RefusalKind = RefusalKind(9);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::OUTCOME_UNKNOWN,
     Self::UNAVAILABLE,
@@ -60,6 +64,8 @@ impl RefusalKind {
     Self::UNSUPPORTED,
     Self::INVALID,
     Self::ABORTED,
+    Self::NOT_A_NUMBER,
+    Self::OVERFLOW,
   ];
 }
 
@@ -84,6 +90,8 @@ impl From<i32> for RefusalKind {
       5 => RefusalKind::UNSUPPORTED,
       6 => RefusalKind::INVALID,
       7 => RefusalKind::ABORTED,
+      8 => RefusalKind::NOT_A_NUMBER,
+      9 => RefusalKind::OVERFLOW,
       _ => RefusalKind(i)
     }
   }
@@ -103,6 +111,71 @@ impl From<RefusalKind> for i32 {
 
 impl From<&RefusalKind> for i32 {
   fn from(e: &RefusalKind) -> i32 {
+    e.0
+  }
+}
+
+/// How the primary derives a key's new entry from its current entry. Each kind assigns a new version.
+#[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct UpdateKind(pub i32);
+
+impl UpdateKind {
+  /// An ordinary write or deletion, as in `write_many`.
+  pub const PLAIN: UpdateKind = UpdateKind(1);
+  /// Adds `Update.amount` to the value, which must be a signed 64-bit number in its shortest decimal
+  /// form. A missing key counts as 0. The key keeps its expiry, and `Write.ttl` applies only if the key
+  /// has no value. The write must have neither `value` nor `if_version`.
+  pub const INCREMENT: UpdateKind = UpdateKind(2);
+  /// Keeps the value, and replaces the expiry by `Write.ttl`. If the key has no value, it still has
+  /// none afterwards, and `WriteResult.existed` is false. The write must have no `value`.
+  pub const TOUCH: UpdateKind = UpdateKind(3);
+  /// Writes `Write.value`. The key keeps its expiry, and `Write.ttl` applies only if it has no value.
+  pub const KEEP_TTL: UpdateKind = UpdateKind(4);
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::PLAIN,
+    Self::INCREMENT,
+    Self::TOUCH,
+    Self::KEEP_TTL,
+  ];
+}
+
+impl TSerializable for UpdateKind {
+  #[allow(clippy::trivially_copy_pass_by_ref)]
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    o_prot.write_i32(self.0)
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<UpdateKind> {
+    let enum_value = i_prot.read_i32()?;
+    Ok(UpdateKind::from(enum_value))
+  }
+}
+
+impl From<i32> for UpdateKind {
+  fn from(i: i32) -> Self {
+    match i {
+      1 => UpdateKind::PLAIN,
+      2 => UpdateKind::INCREMENT,
+      3 => UpdateKind::TOUCH,
+      4 => UpdateKind::KEEP_TTL,
+      _ => UpdateKind(i)
+    }
+  }
+}
+
+impl From<&i32> for UpdateKind {
+  fn from(i: &i32) -> Self {
+    UpdateKind::from(*i)
+  }
+}
+
+impl From<UpdateKind> for i32 {
+  fn from(e: UpdateKind) -> i32 {
+    e.0
+  }
+}
+
+impl From<&UpdateKind> for i32 {
+  fn from(e: &UpdateKind) -> i32 {
     e.0
   }
 }
@@ -637,6 +710,103 @@ impl Default for Write {
 }
 
 //
+// Update
+//
+
+/// A write that may depend on the key's current entry. Updates have methods of their own, so that an older
+/// node cannot mistake one for a plain write or a deletion. All kinds but PLAIN are refused as UNSUPPORTED
+/// while the cluster has legacy nodes or nodes with a feature level below 1.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Update {
+  pub kind: Option<UpdateKind>,
+  pub write: Option<Write>,
+  /// The number that an INCREMENT adds, which may be negative.
+  pub amount: Option<i64>,
+}
+
+impl Update {
+  pub fn new<F1, F2, F3>(kind: F1, write: F2, amount: F3) -> Update where F1: Into<Option<UpdateKind>>, F2: Into<Option<Write>>, F3: Into<Option<i64>> {
+    Update {
+      kind: kind.into(),
+      write: write.into(),
+      amount: amount.into(),
+    }
+  }
+}
+
+impl TSerializable for Update {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Update> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<UpdateKind> = None;
+    let mut f_2: Option<Write> = None;
+    let mut f_3: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = UpdateKind::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Write::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Update {
+      kind: f_1,
+      write: f_2,
+      amount: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.kind {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.write {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.amount {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Update {
+  fn default() -> Self {
+    Update{
+      kind: None,
+      write: None,
+      amount: Some(0),
+    }
+  }
+}
+
+//
 // WriteResult
 //
 
@@ -656,6 +826,8 @@ pub struct WriteResult {
   pub differs: Option<bool>,
   /// The kind of the refusal, if `refused` is present.
   pub refusal_kind: Option<RefusalKind>,
+  /// For an increment, the key's number directly after it. A retry returns the same number.
+  pub number: Option<i64>,
 }
 
 impl WriteResult {
@@ -666,6 +838,7 @@ impl WriteResult {
       refused: refused.into(),
       differs: differs.into(),
       refusal_kind: None,
+      number: None,
     }
   }
 }
@@ -678,6 +851,7 @@ impl TSerializable for WriteResult {
     let mut f_3: Option<String> = None;
     let mut f_4: Option<bool> = Some(false);
     let mut f_5: Option<RefusalKind> = None;
+    let mut f_6: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -705,6 +879,10 @@ impl TSerializable for WriteResult {
           let val = RefusalKind::read_from_in_protocol(i_prot)?;
           f_5 = Some(val);
         },
+        6 => {
+          let val = i_prot.read_i64()?;
+          f_6 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -718,6 +896,7 @@ impl TSerializable for WriteResult {
       refused: f_3,
       differs: f_4,
       refusal_kind: f_5,
+      number: f_6,
     };
     Ok(ret)
   }
@@ -749,6 +928,11 @@ impl TSerializable for WriteResult {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.number {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 6))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -762,6 +946,7 @@ impl Default for WriteResult {
       refused: Some("".to_owned()),
       differs: Some(false),
       refusal_kind: None,
+      number: Some(0),
     }
   }
 }
@@ -1070,6 +1255,9 @@ pub struct Topology {
   pub read_members: Option<Vec<NodeId>>,
   /// The service type, followed by a slash and the cluster's id if it has one.
   pub network: Option<String>,
+  /// The lowest feature level among the members (see `RebalanceStatus.feature_level`). It is 0 if it
+  /// is absent, and while the ring has legacy nodes.
+  pub feature_level: Option<i32>,
 }
 
 impl Topology {
@@ -1079,6 +1267,7 @@ impl Topology {
       has_legacy: has_legacy.into(),
       read_members: read_members.into(),
       network: network.into(),
+      feature_level: None,
     }
   }
 }
@@ -1090,6 +1279,7 @@ impl TSerializable for Topology {
     let mut f_2: Option<bool> = Some(false);
     let mut f_3: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_4: Option<String> = Some("".to_owned());
+    let mut f_5: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -1125,6 +1315,10 @@ impl TSerializable for Topology {
           let val = i_prot.read_string()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = i_prot.read_i32()?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -1137,6 +1331,7 @@ impl TSerializable for Topology {
       has_legacy: f_2,
       read_members: f_3,
       network: f_4,
+      feature_level: f_5,
     };
     Ok(ret)
   }
@@ -1171,6 +1366,11 @@ impl TSerializable for Topology {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.feature_level {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 5))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -1183,6 +1383,7 @@ impl Default for Topology {
       has_legacy: Some(false),
       read_members: Some(Vec::new()),
       network: Some("".to_owned()),
+      feature_level: Some(0),
     }
   }
 }
@@ -2380,6 +2581,86 @@ impl Default for HeldCopy {
 }
 
 //
+// Sum
+//
+
+/// An increment, and the key's number directly after it.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Sum {
+  pub id: Option<WriteId>,
+  pub number: Option<i64>,
+}
+
+impl Sum {
+  pub fn new<F1, F2>(id: F1, number: F2) -> Sum where F1: Into<Option<WriteId>>, F2: Into<Option<i64>> {
+    Sum {
+      id: id.into(),
+      number: number.into(),
+    }
+  }
+}
+
+impl TSerializable for Sum {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Sum> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<WriteId> = None;
+    let mut f_2: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = WriteId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Sum {
+      id: f_1,
+      number: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.number {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Sum {
+  fn default() -> Self {
+    Sum{
+      id: None,
+      number: Some(0),
+    }
+  }
+}
+
+//
 // Copy
 //
 
@@ -2408,6 +2689,9 @@ pub struct Copy {
   /// The version on which the write depends. Any pending write of another primary with a version
   /// between `replaces` and `version` was skipped, and never took effect.
   pub replaces: Option<i64>,
+  /// The increments that this write combines, in order. The last one has the id `id`. They share the
+  /// version and the result, and take effect together or not at all.
+  pub sums: Option<Vec<Sum>>,
 }
 
 impl Copy {
@@ -2424,6 +2708,7 @@ impl Copy {
       differs: differs.into(),
       expires_at: expires_at.into(),
       replaces: replaces.into(),
+      sums: None,
     }
   }
 }
@@ -2442,6 +2727,7 @@ impl TSerializable for Copy {
     let mut f_9: Option<bool> = Some(false);
     let mut f_10: Option<i64> = None;
     let mut f_11: Option<i64> = None;
+    let mut f_12: Option<Vec<Sum>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2493,6 +2779,16 @@ impl TSerializable for Copy {
           let val = i_prot.read_i64()?;
           f_11 = Some(val);
         },
+        12 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_12 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
+          }
+          i_prot.read_list_end()?;
+          f_12 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2512,6 +2808,7 @@ impl TSerializable for Copy {
       differs: f_9,
       expires_at: f_10,
       replaces: f_11,
+      sums: f_12,
     };
     Ok(ret)
   }
@@ -2573,6 +2870,15 @@ impl TSerializable for Copy {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.sums {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 12))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2592,6 +2898,7 @@ impl Default for Copy {
       differs: Some(false),
       expires_at: Some(0),
       replaces: Some(0),
+      sums: Some(Vec::new()),
     }
   }
 }
@@ -2784,8 +3091,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_12 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_12);
+            let list_elem_13 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_13);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -2887,8 +3194,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_13 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
+            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_14);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -2897,8 +3204,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_14);
+            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -2997,6 +3304,8 @@ pub struct RebalanceStatus {
   /// Sent instead of `saved` if the directory has no placement yet. It is a separate field because
   /// an older node could mistake such a state for the newest one.
   pub saved_in_join: Option<Saved>,
+  /// Says which operations the sender supports. Level 1 adds updates. It is 0 if it is absent.
+  pub feature_level: Option<i32>,
 }
 
 impl RebalanceStatus {
@@ -3017,6 +3326,7 @@ impl RebalanceStatus {
       saved: saved.into(),
       is_forced: is_forced.into(),
       saved_in_join: saved_in_join.into(),
+      feature_level: None,
     }
   }
 }
@@ -3039,6 +3349,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_13: Option<Saved> = None;
     let mut f_14: Option<bool> = None;
     let mut f_15: Option<Saved> = None;
+    let mut f_16: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3070,8 +3381,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = i_prot.read_i64()?;
-            val.push(list_elem_15);
+            let list_elem_16 = i_prot.read_i64()?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3112,6 +3423,10 @@ impl TSerializable for RebalanceStatus {
           let val = Saved::read_from_in_protocol(i_prot)?;
           f_15 = Some(val);
         },
+        16 => {
+          let val = i_prot.read_i32()?;
+          f_16 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3135,6 +3450,7 @@ impl TSerializable for RebalanceStatus {
       saved: f_13,
       is_forced: f_14,
       saved_in_join: f_15,
+      feature_level: f_16,
     };
     Ok(ret)
   }
@@ -3220,6 +3536,11 @@ impl TSerializable for RebalanceStatus {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.feature_level {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 16))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3243,6 +3564,7 @@ impl Default for RebalanceStatus {
       saved: None,
       is_forced: Some(false),
       saved_in_join: None,
+      feature_level: Some(0),
     }
   }
 }
@@ -3306,13 +3628,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_16: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_17: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_16.push(list_elem_17);
+              let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_17.push(list_elem_18);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_16);
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3337,8 +3659,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_18);
+            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3677,9 +3999,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_19 = i_prot.read_i32()?;
-            let map_val_20 = i_prot.read_i64()?;
-            val.insert(map_key_19, map_val_20);
+            let map_key_20 = i_prot.read_i32()?;
+            let map_val_21 = i_prot.read_i64()?;
+            val.insert(map_key_20, map_val_21);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -3797,8 +4119,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3811,8 +4133,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = i_prot.read_i64()?;
-            val.push(list_elem_22);
+            let list_elem_23 = i_prot.read_i64()?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3953,8 +4275,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3971,8 +4293,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = i_prot.read_i32()?;
-            val.push(list_elem_24);
+            let list_elem_25 = i_prot.read_i32()?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -3981,8 +4303,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = i_prot.read_i32()?;
-            val.push(list_elem_25);
+            let list_elem_26 = i_prot.read_i32()?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -4080,6 +4402,8 @@ pub struct RecentWrite {
   /// True if the source read this result from disk while the cluster restarts. The write has taken
   /// effect only if its key still has this version once the puller has copied all keys.
   pub is_from_disk: Option<bool>,
+  /// For an increment, the key's number directly after it.
+  pub number: Option<i64>,
 }
 
 impl RecentWrite {
@@ -4092,6 +4416,7 @@ impl RecentWrite {
       differs: differs.into(),
       is_undone: is_undone.into(),
       is_from_disk: is_from_disk.into(),
+      number: None,
     }
   }
 }
@@ -4106,6 +4431,7 @@ impl TSerializable for RecentWrite {
     let mut f_5: Option<bool> = Some(false);
     let mut f_6: Option<bool> = Some(false);
     let mut f_7: Option<bool> = Some(false);
+    let mut f_8: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4141,6 +4467,10 @@ impl TSerializable for RecentWrite {
           let val = i_prot.read_bool()?;
           f_7 = Some(val);
         },
+        8 => {
+          let val = i_prot.read_i64()?;
+          f_8 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4156,6 +4486,7 @@ impl TSerializable for RecentWrite {
       differs: f_5,
       is_undone: f_6,
       is_from_disk: f_7,
+      number: f_8,
     };
     Ok(ret)
   }
@@ -4197,6 +4528,11 @@ impl TSerializable for RecentWrite {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.number {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 8))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4212,6 +4548,7 @@ impl Default for RecentWrite {
       differs: Some(false),
       is_undone: Some(false),
       is_from_disk: Some(false),
+      number: Some(0),
     }
   }
 }
@@ -4262,8 +4599,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4587,8 +4924,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4597,8 +4934,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4874,8 +5211,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = i_prot.read_i64()?;
-            val.push(list_elem_29);
+            let list_elem_30 = i_prot.read_i64()?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5067,8 +5404,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = i_prot.read_i64()?;
-            val.push(list_elem_30);
+            let list_elem_31 = i_prot.read_i64()?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5077,8 +5414,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -5087,8 +5424,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -5097,8 +5434,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -5107,8 +5444,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -5439,9 +5776,33 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn write_if(&mut self, key: Vec<u8>, value: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
   /// Deletes a key on the same condition as `write_if`.
   fn unset_if(&mut self, key: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
+  /// Adds `amount` to a counter, and returns the new number. If this creates the key, it expires after
+  /// `ttl` milliseconds, or never if `ttl` is 0. `UpdateKind` describes this method and the next two.
+  /// 
+  /// Each call is a separate write. To retry safely after a broken connection, or to add a condition to
+  /// one of the next two methods, use `update_many`.
+  #[allow(unused_variables)]
+  fn increment(&mut self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method increment"))
+  }
+  /// Makes a value expire after `ttl` milliseconds, or never if `ttl` is 0. Returns false if there is none.
+  #[allow(unused_variables)]
+  fn touch(&mut self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method touch"))
+  }
+  /// Writes a value that keeps the key's expiry, and returns its version.
+  #[allow(unused_variables)]
+  fn write_keeping_ttl(&mut self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_keeping_ttl"))
+  }
   /// Writes or deletes several keys, and returns one result for each write. The call is not atomic:
   /// each write succeeds or fails by itself. If the call throws, it has written nothing.
   fn write_many(&mut self, writes: Vec<Write>) -> thrift::Result<Vec<WriteResult>>;
+  /// Works like `write_many`, but also takes increments, touches and writes that keep the expiry.
+  #[allow(unused_variables)]
+  fn update_many(&mut self, updates: Vec<Update>) -> thrift::Result<Vec<WriteResult>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method update_many"))
+  }
   /// Reads several keys. If their values do not fit into one reply, it returns results for the first
   /// keys only (at least one). Ask again for the rest.
   fn fetch_many(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>>;
@@ -5463,6 +5824,11 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// that the caller expects. A process that has been declared down since then does nothing, because
   /// the caller may have turned to another primary. With no writes, the call just returns the clock.
   fn write_as_primary(&mut self, writes: Vec<Write>, generation: i64) -> thrift::Result<PrimaryReply>;
+  /// Works like `write_as_primary`, but takes updates.
+  #[allow(unused_variables)]
+  fn update_as_primary(&mut self, updates: Vec<Update>, generation: i64) -> thrift::Result<PrimaryReply> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method update_as_primary"))
+  }
   /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
   fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
@@ -5695,6 +6061,87 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn increment(&mut self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("increment", TMessageType::Call, self.sequence_number());
+        let call_args = StoreIncrementArgs { key, amount, ttl };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("increment", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreIncrementResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn touch(&mut self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("touch", TMessageType::Call, self.sequence_number());
+        let call_args = StoreTouchArgs { key, ttl };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("touch", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreTouchResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn write_keeping_ttl(&mut self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("write_keeping_ttl", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWriteKeepingTtlArgs { key, value };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("write_keeping_ttl", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWriteKeepingTtlResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn write_many(&mut self, writes: Vec<Write>) -> thrift::Result<Vec<WriteResult>> {
     (
       {
@@ -5718,6 +6165,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreWriteManyResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn update_many(&mut self, updates: Vec<Update>) -> thrift::Result<Vec<WriteResult>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("update_many", TMessageType::Call, self.sequence_number());
+        let call_args = StoreUpdateManyArgs { updates };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("update_many", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreUpdateManyResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -5853,6 +6327,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreWriteAsPrimaryResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn update_as_primary(&mut self, updates: Vec<Update>, generation: i64) -> thrift::Result<PrimaryReply> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("update_as_primary", TMessageType::Call, self.sequence_number());
+        let call_args = StoreUpdateAsPrimaryArgs { updates, generation };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("update_as_primary", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreUpdateAsPrimaryResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -6179,9 +6680,33 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_write_if(&self, key: Vec<u8>, value: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
   /// Deletes a key on the same condition as `write_if`.
   fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<WriteResult>;
+  /// Adds `amount` to a counter, and returns the new number. If this creates the key, it expires after
+  /// `ttl` milliseconds, or never if `ttl` is 0. `UpdateKind` describes this method and the next two.
+  /// 
+  /// Each call is a separate write. To retry safely after a broken connection, or to add a condition to
+  /// one of the next two methods, use `update_many`.
+  #[allow(unused_variables)]
+  fn handle_increment(&self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method increment"))
+  }
+  /// Makes a value expire after `ttl` milliseconds, or never if `ttl` is 0. Returns false if there is none.
+  #[allow(unused_variables)]
+  fn handle_touch(&self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method touch"))
+  }
+  /// Writes a value that keeps the key's expiry, and returns its version.
+  #[allow(unused_variables)]
+  fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_keeping_ttl"))
+  }
   /// Writes or deletes several keys, and returns one result for each write. The call is not atomic:
   /// each write succeeds or fails by itself. If the call throws, it has written nothing.
   fn handle_write_many(&self, writes: Vec<Write>) -> thrift::Result<Vec<WriteResult>>;
+  /// Works like `write_many`, but also takes increments, touches and writes that keep the expiry.
+  #[allow(unused_variables)]
+  fn handle_update_many(&self, updates: Vec<Update>) -> thrift::Result<Vec<WriteResult>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method update_many"))
+  }
   /// Reads several keys. If their values do not fit into one reply, it returns results for the first
   /// keys only (at least one). Ask again for the rest.
   fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>>;
@@ -6203,6 +6728,11 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// that the caller expects. A process that has been declared down since then does nothing, because
   /// the caller may have turned to another primary. With no writes, the call just returns the clock.
   fn handle_write_as_primary(&self, writes: Vec<Write>, generation: i64) -> thrift::Result<PrimaryReply>;
+  /// Works like `write_as_primary`, but takes updates.
+  #[allow(unused_variables)]
+  fn handle_update_as_primary(&self, updates: Vec<Update>, generation: i64) -> thrift::Result<PrimaryReply> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method update_as_primary"))
+  }
   /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
   fn handle_stats(&self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
@@ -6264,8 +6794,20 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   fn process_unset_if(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_unset_if(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_increment(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_increment(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_touch(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_touch(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_write_keeping_ttl(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_write_keeping_ttl(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_write_many(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_write_many(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_update_many(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_update_many(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_fetch_many(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_fetch_many(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -6281,6 +6823,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_write_as_primary(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_write_as_primary(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_update_as_primary(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_update_as_primary(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_stats(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_stats(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -6741,6 +7286,186 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_increment<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreIncrementArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_increment(args.key, args.amount, args.ttl) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("increment", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreIncrementResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreIncrementResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("increment", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("increment", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("increment", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("increment", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_touch<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreTouchArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_touch(args.key, args.ttl) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("touch", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreTouchResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreTouchResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("touch", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("touch", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("touch", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("touch", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_write_keeping_ttl<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWriteKeepingTtlArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_write_keeping_ttl(args.key, args.value) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("write_keeping_ttl", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWriteKeepingTtlResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWriteKeepingTtlResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("write_keeping_ttl", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("write_keeping_ttl", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("write_keeping_ttl", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("write_keeping_ttl", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_write_many<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreWriteManyArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_write_many(args.writes) {
@@ -6792,6 +7517,66 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("write_many", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_update_many<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreUpdateManyArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_update_many(args.updates) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("update_many", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreUpdateManyResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreUpdateManyResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("update_many", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("update_many", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("update_many", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("update_many", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -7092,6 +7877,66 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("write_as_primary", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_update_as_primary<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreUpdateAsPrimaryArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_update_as_primary(args.updates, args.generation) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("update_as_primary", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreUpdateAsPrimaryResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreUpdateAsPrimaryResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("update_as_primary", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("update_as_primary", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("update_as_primary", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("update_as_primary", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -7719,8 +8564,20 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "unset_if" => {
         self.process_unset_if(message_ident.sequence_number, i_prot, o_prot)
       },
+      "increment" => {
+        self.process_increment(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "touch" => {
+        self.process_touch(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "write_keeping_ttl" => {
+        self.process_write_keeping_ttl(message_ident.sequence_number, i_prot, o_prot)
+      },
       "write_many" => {
         self.process_write_many(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "update_many" => {
+        self.process_update_many(message_ident.sequence_number, i_prot, o_prot)
       },
       "fetch_many" => {
         self.process_fetch_many(message_ident.sequence_number, i_prot, o_prot)
@@ -7736,6 +8593,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "write_as_primary" => {
         self.process_write_as_primary(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "update_as_primary" => {
+        self.process_update_as_primary(message_ident.sequence_number, i_prot, o_prot)
       },
       "stats" => {
         self.process_stats(message_ident.sequence_number, i_prot, o_prot)
@@ -8685,6 +9545,425 @@ impl StoreUnsetIfResult {
 }
 
 //
+// StoreIncrementArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreIncrementArgs {
+  key: Vec<u8>,
+  amount: i64,
+  ttl: i64,
+}
+
+impl StoreIncrementArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreIncrementArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreIncrementArgs.key", &f_1)?;
+    verify_required_field_exists("StoreIncrementArgs.amount", &f_2)?;
+    verify_required_field_exists("StoreIncrementArgs.ttl", &f_3)?;
+    let ret = StoreIncrementArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      amount: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      ttl: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.amount)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.ttl)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreIncrementResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreIncrementResult {
+  result_value: Option<i64>,
+  refused: Option<Refused>,
+}
+
+impl StoreIncrementResult {
+  fn ok_or(self) -> thrift::Result<i64> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreIncrement"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreIncrementResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<i64> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_i64()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreIncrementResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 0))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreTouchArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreTouchArgs {
+  key: Vec<u8>,
+  ttl: i64,
+}
+
+impl StoreTouchArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreTouchArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreTouchArgs.key", &f_1)?;
+    verify_required_field_exists("StoreTouchArgs.ttl", &f_2)?;
+    let ret = StoreTouchArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      ttl: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.ttl)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreTouchResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreTouchResult {
+  result_value: Option<bool>,
+  refused: Option<Refused>,
+}
+
+impl StoreTouchResult {
+  fn ok_or(self) -> thrift::Result<bool> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreTouch"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreTouchResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<bool> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_bool()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreTouchResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWriteKeepingTtlArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWriteKeepingTtlArgs {
+  key: Vec<u8>,
+  value: Vec<u8>,
+}
+
+impl StoreWriteKeepingTtlArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWriteKeepingTtlArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWriteKeepingTtlArgs.key", &f_1)?;
+    verify_required_field_exists("StoreWriteKeepingTtlArgs.value", &f_2)?;
+    let ret = StoreWriteKeepingTtlArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      value: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.value)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWriteKeepingTtlResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWriteKeepingTtlResult {
+  result_value: Option<i64>,
+  refused: Option<Refused>,
+}
+
+impl StoreWriteKeepingTtlResult {
+  fn ok_or(self) -> thrift::Result<i64> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWriteKeepingTtl"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWriteKeepingTtlResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<i64> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_i64()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWriteKeepingTtlResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 0))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreWriteManyArgs
 //
 
@@ -8708,8 +9987,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8784,8 +10063,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -8802,6 +10081,151 @@ impl StoreWriteManyResult {
     }
     i_prot.read_struct_end()?;
     let ret = StoreWriteManyResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreUpdateManyArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreUpdateManyArgs {
+  updates: Vec<Update>,
+}
+
+impl StoreUpdateManyArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreUpdateManyArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Update>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_38 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreUpdateManyArgs.updates", &f_1)?;
+    let ret = StoreUpdateManyArgs {
+      updates: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.updates.len() as i32))?;
+    for e in &self.updates {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreUpdateManyResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreUpdateManyResult {
+  result_value: Option<Vec<WriteResult>>,
+  refused: Option<Refused>,
+}
+
+impl StoreUpdateManyResult {
+  fn ok_or(self) -> thrift::Result<Vec<WriteResult>> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreUpdateMany"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreUpdateManyResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<WriteResult>> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_39 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
+          }
+          i_prot.read_list_end()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreUpdateManyResult {
       result_value: f_0,
       refused: f_1,
     };
@@ -8853,8 +10277,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = i_prot.read_bytes()?;
-            val.push(list_elem_37);
+            let list_elem_40 = i_prot.read_bytes()?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8929,8 +10353,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_41 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -9418,8 +10842,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_42 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9515,6 +10939,152 @@ impl StoreWriteAsPrimaryResult {
     }
     i_prot.read_struct_end()?;
     let ret = StoreWriteAsPrimaryResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreUpdateAsPrimaryArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreUpdateAsPrimaryArgs {
+  updates: Vec<Update>,
+  generation: i64,
+}
+
+impl StoreUpdateAsPrimaryArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreUpdateAsPrimaryArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Update>> = None;
+    let mut f_2: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_43 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreUpdateAsPrimaryArgs.updates", &f_1)?;
+    verify_required_field_exists("StoreUpdateAsPrimaryArgs.generation", &f_2)?;
+    let ret = StoreUpdateAsPrimaryArgs {
+      updates: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      generation: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.updates.len() as i32))?;
+    for e in &self.updates {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.generation)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreUpdateAsPrimaryResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreUpdateAsPrimaryResult {
+  result_value: Option<PrimaryReply>,
+  refused: Option<Refused>,
+}
+
+impl StoreUpdateAsPrimaryResult {
+  fn ok_or(self) -> thrift::Result<PrimaryReply> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreUpdateAsPrimary"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreUpdateAsPrimaryResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<PrimaryReply> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = PrimaryReply::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreUpdateAsPrimaryResult {
       result_value: f_0,
       refused: f_1,
     };
@@ -9794,8 +11364,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_44 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -10074,8 +11644,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_45 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10150,8 +11720,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_46 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10221,8 +11791,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = i_prot.read_bytes()?;
-            val.push(list_elem_43);
+            let list_elem_47 = i_prot.read_bytes()?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10306,8 +11876,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_48 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -13,9 +13,17 @@ use crate::store::limits::MAX_VALUE;
 use clap::Parser;
 use jiff::{Span, SpanRelativeTo};
 
+/// The `--help` paragraph about the exit statuses.
+const STATUSES: &str = cli::client_statuses!(
+    "0 on success; 1 if --touch finds no value",
+    " (the write may still take effect); 5 if the condition of --if-version or --if-absent was not met"
+);
+
 /// Store VALUE under KEY, and wait until all replicas have the value
+///
+/// With --increment, the command adds to a counter instead. With --touch, it changes only the expiry.
 #[derive(Parser)]
-#[command(name = "storeput", version, disable_help_flag = true, after_help = cli::WRITE_STATUSES)]
+#[command(name = "storeput", version, disable_help_flag = true, after_help = STATUSES)]
 struct Options {
     /// Read the value from stdin
     #[arg(long, conflicts_with = "value")]
@@ -35,6 +43,23 @@ struct Options {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     ttl: Option<Duration>,
 
+    /// Keep the key's present expiry, which a write otherwise removes
+    #[arg(long, conflicts_with = "ttl")]
+    keep_ttl: bool,
+
+    /// Keep the value, and make it expire after --ttl, or never without --ttl
+    ///
+    /// The value gets a new version.
+    #[arg(long, conflicts_with_all = ["value", "stdin", "keep_ttl", "if_absent"])]
+    touch: bool,
+
+    /// Add VALUE (by default 1) to the number in the key, and print the new number
+    ///
+    /// The numbers are signed 64-bit integers, and a missing key counts as 0. The key keeps its expiry, and
+    /// --ttl applies only if the key is created.
+    #[arg(long, conflicts_with_all = ["stdin", "touch", "keep_ttl", "if_version", "if_absent"])]
+    increment: bool,
+
     /// Key to write, which may contain any bytes
     key: OsString,
 
@@ -42,7 +67,7 @@ struct Options {
     ///
     /// Use @FILE to store the contents of a file. If the value itself starts with `@`, write `@@` instead.
     /// If the value looks like one of the options, put `--` before it.
-    #[arg(required_unless_present = "stdin", allow_hyphen_values = true)]
+    #[arg(required_unless_present_any = ["stdin", "touch", "increment"], allow_hyphen_values = true)]
     value: Option<OsString>,
 
     #[command(flatten)]
@@ -52,6 +77,12 @@ struct Options {
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
+        if options.increment {
+            return increment(&options);
+        }
+        if options.touch {
+            return touch(&options);
+        }
         // Connect first. This starts the `--timeout` timer, which must also cover reading the value.
         let store = options.client.store()?;
         let value = match options.value.map(OsString::into_vec) {
@@ -65,11 +96,44 @@ pub fn main() -> ExitCode {
         let key = options.key.into_vec();
         let version = options.if_version.or(options.if_absent.then_some(0));
         let result = match (options.ttl, version) {
+            (_, None) if options.keep_ttl => {
+                return store
+                    .put_keeping_ttl(&key, &value)
+                    .map(|()| ExitCode::SUCCESS);
+            }
+            (_, Some(version)) if options.keep_ttl => {
+                store.put_keeping_ttl_if(&key, &value, version)
+            }
             (None, None) => return store.put(&key, &value).map(|()| ExitCode::SUCCESS),
             (None, Some(version)) => store.put_if(&key, &value, version),
             (Some(ttl), version) => store.put_expiring(&key, &value, ttl, version),
         };
         Ok(cli::status_of_condition(&key, result?))
+    })
+}
+
+fn increment(options: &Options) -> Result<ExitCode, Error> {
+    let amount = options.value.as_deref().map_or(Ok(1), amount)?;
+    let store = options.client.store()?;
+    let number = store.increment(options.key.as_bytes(), amount, options.ttl)?;
+    cli::print(&[format!("{number}\n").as_bytes()])?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn amount(text: &OsStr) -> Result<i64, Error> {
+    let text = text.to_string_lossy();
+    text.parse().map_err(|_| {
+        Error::Usage(format!(
+            "cannot increment by {text:?}: expected a whole number that fits into 64 bits, such as 5 or -1"
+        ))
+    })
+}
+
+fn touch(options: &Options) -> Result<ExitCode, Error> {
+    let (store, key) = (options.client.store()?, options.key.as_bytes());
+    Ok(match options.if_version {
+        Some(version) => cli::status_of_condition(key, store.touch_if(key, options.ttl, version)?),
+        None => cli::status_of_key(key, store.touch(key, options.ttl)?),
     })
 }
 

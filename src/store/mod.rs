@@ -39,6 +39,7 @@
 //! | `wire` | Converts between the store's types and the Thrift types. |
 //! | `rebalance` | Decides the steps from one placement to the next, without making calls or starting threads. |
 //! | `table`, `request` | Define the in-memory table, and a write request with its result. |
+//! | `updates`, `features` | Define the writes that derive from a key's entry, and what older nodes lack. |
 //! | `types` | Defines timeouts and type aliases. |
 //! | `placement`, `versions`, `limits` | Define the replicas of a key, entries with their versions, and size limits. |
 
@@ -49,6 +50,8 @@ pub mod consensus;
 pub mod dedup;
 #[doc(hidden)]
 pub mod durable;
+#[doc(hidden)]
+pub mod features;
 pub mod handler;
 mod identity;
 mod legacy;
@@ -78,6 +81,8 @@ pub mod table;
 mod threads;
 #[doc(hidden)]
 pub mod types;
+#[doc(hidden)]
+pub mod updates;
 #[doc(hidden)]
 pub mod versions;
 #[doc(hidden)]

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::placement::NodeId;
 use super::types::{Mutation, expiry_of};
+use super::updates::Update;
 use super::versions::{Entry, Value};
-use crate::refusal::StoreError;
+use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::sys::{Instant, random_bits};
 
 /// The reason for refusing a conditional write while the cluster has legacy nodes.
@@ -65,8 +66,10 @@ impl WriteIds {
 pub struct WriteRequest {
     /// The key to write.
     pub key: Vec<u8>,
-    /// The new value, or None to delete the key.
+    /// The new value. It is None for a deletion, an increment and a touch.
     pub value: Option<Value>,
+    /// How the new entry derives from the key's current entry, if it does.
+    pub update: Option<Update>,
     /// The id by which a primary recognizes further attempts of this write.
     pub id: WriteId,
     /// True if an earlier attempt may have reached a different process, and may have taken effect there.
@@ -82,6 +85,56 @@ pub struct WriteRequest {
     pub expires: Option<Instant>,
     /// The destination of the latest attempt that this process has sent.
     pub sent_to: SentTo,
+    /// True if this process chose the id, and starts the write again under a new id if it is rolled back.
+    pub may_restart: bool,
+}
+
+/// Everything that a caller can ask of a write, apart from its key and its value.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Terms {
+    /// The version that the key must have, or 0 if it must have no value.
+    pub if_version: Option<i64>,
+    /// How the new entry derives from the key's current entry, if it does.
+    pub update: Option<Update>,
+    /// The time to live of an update. Other writes have their expiry in their value.
+    pub ttl: Option<Duration>,
+}
+
+impl Terms {
+    /// Returns the terms of an ordinary write or deletion.
+    pub fn write(if_version: Option<i64>) -> Terms {
+        Terms {
+            if_version,
+            ..Terms::default()
+        }
+    }
+
+    /// Returns the terms of an increment. `ttl` applies if the increment creates the key.
+    pub fn increment(amount: i64, ttl: Option<Duration>) -> Terms {
+        Terms {
+            if_version: None,
+            update: Some(Update::Increment(amount)),
+            ttl,
+        }
+    }
+
+    /// Returns the terms of a touch.
+    pub fn touch(ttl: Option<Duration>, if_version: Option<i64>) -> Terms {
+        Terms {
+            if_version,
+            update: Some(Update::Touch),
+            ttl,
+        }
+    }
+
+    /// Returns the terms of a write that keeps the expiry.
+    pub fn keep_ttl(if_version: Option<i64>) -> Terms {
+        Terms {
+            if_version,
+            update: Some(Update::KeepTtl),
+            ttl: None,
+        }
+    }
 }
 
 /// The destination of an attempt of a write.
@@ -108,8 +161,29 @@ impl WriteRequest {
             started,
             deadline: started + time,
             condition: None,
+            update: None,
             sent_to: SentTo::Nobody,
+            may_restart: false,
         }
+    }
+
+    /// Returns this write with the given terms.
+    pub fn with(mut self, terms: Terms) -> WriteRequest {
+        self.condition = terms.if_version.map(Condition::Version);
+        self.update = terms.update;
+        if let Some(ttl) = terms.ttl {
+            // A time to live that the clock cannot express never ends.
+            self.expires = self.started.checked_add(ttl);
+        }
+        self
+    }
+
+    /// Turns a write that was rolled back into a new write with the same deadline.
+    pub fn restart(&mut self, id: WriteId) {
+        self.id = id;
+        self.started = Instant::now();
+        self.is_retry = false;
+        self.sent_to = SentTo::Nobody;
     }
 
     /// Records that the next attempt goes to `to`, and returns the request to send.
@@ -137,14 +211,42 @@ impl WriteRequest {
     }
 
     /// Returns true if the result of this write depends on the key's current entry. This is the case for a
-    /// conditional write, and for a deletion, which reports whether the key had a value.
+    /// conditional write, for an update, and for a deletion, which reports whether the key had a value.
     pub fn depends_on_value(&self) -> bool {
-        self.value.is_none() || self.condition.is_some()
+        self.is_deletion() || !self.is_plain()
+    }
+
+    /// Returns true if this write deletes its key.
+    pub fn is_deletion(&self) -> bool {
+        self.value.is_none() && self.update.is_none()
+    }
+
+    /// Returns true if this write has the same effect whatever entry it replaces.
+    pub fn is_plain(&self) -> bool {
+        self.condition.is_none() && self.update.is_none()
+    }
+
+    /// Returns the amount that this write adds, or None if it is not an increment.
+    pub fn amount(&self) -> Option<i64> {
+        match self.update {
+            Some(Update::Increment(amount)) => Some(amount),
+            Some(Update::Touch | Update::KeepTtl) | None => None,
+        }
+    }
+
+    /// Adapts the refusal of an update that the cluster does not support at present. An attempt at another
+    /// process may have taken effect just before an older node joined, and only that node may know of it.
+    pub fn unsupported(&self, refusal: StoreError) -> StoreError {
+        if !self.is_retry {
+            return refusal;
+        }
+        let reason = format!("{refusal}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}");
+        RefusalKind::OutcomeUnknown.because(reason)
     }
 
     /// Returns why a cluster with legacy nodes cannot execute this write, or None if it can.
     pub fn refusal_if_mixed(&self) -> Option<&'static str> {
-        if self.expires.is_some() {
+        if self.expires.is_some() && !self.is_deletion() {
             return Some(NO_EXPIRY);
         }
         match self.condition {
@@ -220,11 +322,55 @@ impl WriteOutcome {
     };
 }
 
+/// An increment, and the key's number directly after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sum {
+    /// The id of the increment.
+    pub id: WriteId,
+    /// The key's number directly after the increment.
+    pub number: i64,
+}
+
+/// Returns the ids of all requests that one replicated write answers, in order. These are the ids of the
+/// increments in `sums`, which end with `id`, or else just `id`. A write that has lost its id answers none.
+pub fn ids_of(id: Option<WriteId>, sums: &[Sum]) -> impl Iterator<Item = WriteId> {
+    let earlier = match (id, sums) {
+        (Some(_), [earlier @ .., _]) => earlier,
+        _ => &[],
+    };
+    earlier.iter().map(|sum| sum.id).chain(id)
+}
+
+/// What the caller of an executed write receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Executed {
+    /// The result of the write.
+    pub outcome: WriteOutcome,
+    /// For an increment, the key's number directly after it.
+    pub number: Option<i64>,
+}
+
+impl Executed {
+    /// Returns the number that an increment has produced.
+    ///
+    /// # Errors
+    /// Fails if the result has no number, for example because it has passed through an older node.
+    pub fn sum(self) -> Result<i64, StoreError> {
+        self.number.ok_or_else(|| {
+            RefusalKind::OutcomeUnknown.because(format!(
+                "the increment {MAY_HAVE_TAKEN_EFFECT}, but its result is no longer known"
+            ))
+        })
+    }
+}
+
 /// A primary's reply to one attempt of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteReply {
     /// The write has been executed. It has taken effect, unless the result says that its condition was not met.
     Done(WriteOutcome),
+    /// An increment has been executed, and has left the key with this number.
+    Counted(WriteOutcome, i64),
     /// The process is not the primary of the key, and it did not execute this attempt.
     NotPrimary,
     /// The write has no result yet and may be in progress. The sender should retry with the same id.
@@ -236,11 +382,22 @@ pub enum WriteReply {
 
 impl WriteReply {
     /// Returns the result of the write, or None if the write needs another attempt.
-    pub fn into_result(self) -> Option<Result<WriteOutcome, StoreError>> {
+    pub fn into_result(self) -> Option<Result<Executed, StoreError>> {
+        let executed = |outcome, number| Some(Ok(Executed { outcome, number }));
         match self {
-            WriteReply::Done(outcome) => Some(Ok(outcome)),
+            WriteReply::Done(outcome) => executed(outcome, None),
+            WriteReply::Counted(outcome, number) => executed(outcome, Some(number)),
             WriteReply::Refused(error) => Some(Err(error)),
             WriteReply::NotPrimary | WriteReply::Unfinished => None,
+        }
+    }
+}
+
+impl From<Executed> for WriteReply {
+    fn from(Executed { outcome, number }: Executed) -> WriteReply {
+        match number {
+            Some(number) => WriteReply::Counted(outcome, number),
+            None => WriteReply::Done(outcome),
         }
     }
 }
@@ -262,6 +419,16 @@ pub struct PendingWrite {
     pub outcome: WriteOutcome,
     /// True if a replica must store the write even if it has no room.
     pub must_keep: bool,
+    /// The increments that this write combines, in order. It is empty for any other write. The entry contains
+    /// the effect of them all, so a replica must never get the entry without all their ids.
+    pub sums: Vec<Sum>,
+}
+
+impl PendingWrite {
+    /// Returns the ids of all requests that have this write's result.
+    pub fn ids(&self) -> impl Iterator<Item = WriteId> {
+        ids_of(self.id, &self.sums)
+    }
 }
 
 #[cfg(test)]

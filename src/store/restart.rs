@@ -27,8 +27,10 @@ use super::identity::Claim;
 use super::partitions::guard::PartitionGuard;
 use super::placement::{Key, Placement};
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
+use super::request::Sum;
 use super::storage::Storage;
 use super::table::{STRIPES, Table};
+use super::updates::parse_number;
 use super::versions::written_at;
 use crate::error::Error;
 use crate::location::Location;
@@ -96,6 +98,11 @@ impl Restart {
             if is_recent && let Some((id, outcome)) = stored.write {
                 let point = stored.key.point;
                 self.dedup.recovered_writes.record(id, point, outcome, 0);
+                // A row does not say whether its write was an increment. If it was, the value is its number.
+                if let Some(number) = stored.entry.value.as_deref().and_then(parse_number) {
+                    self.dedup
+                        .record_sums(&[Sum { id, number }], outcome.version);
+                }
             }
             recovered.apply(stored.key, stored.entry);
         };

@@ -1,6 +1,7 @@
 //! `Store`: assembles the components of one node's store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::cluster::peers::Peers;
 use super::cluster::throttle::Throttle;
@@ -24,7 +25,7 @@ use super::reading::list::Lister;
 use super::reading::scan::Scanner;
 use super::replication::coordinator::Coordinator;
 use super::replication::receiver::ReplicaReceiver;
-use super::request::WriteOutcome;
+use super::request::{Terms, WriteOutcome};
 use super::restart::Restart;
 use super::storage::Storage;
 use super::types::{Mutation, Refusal, call_deadline};
@@ -217,6 +218,49 @@ impl Store {
         self.writer.write(key, value, if_version)
     }
 
+    /// Adds `by` to the counter at `key`, and returns the new number. A missing key counts as 0. The key keeps
+    /// its expiry, and `ttl` applies only if this call creates the key. Concurrent increments of one key share
+    /// a round of replication. Blocks for at most ten seconds.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`try_write`](Store::try_write), if the value is not a number, if the result
+    /// would overflow, and if the cluster has older or legacy nodes. [`StoreError::kind`] tells these apart.
+    pub fn increment(&self, key: &[u8], by: i64, ttl: Option<Duration>) -> Result<i64, StoreError> {
+        self.writer
+            .execute(key, None, Terms::increment(by, ttl))?
+            .sum()
+    }
+
+    /// Makes the value of `key` expire after `ttl`, or never if `ttl` is `None`. The value stays the same, but
+    /// gets a new version. If the key has no value, the result has `existed` unset. `if_version` works as in
+    /// [`try_write`](Store::try_write).
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`try_write`](Store::try_write), and if the cluster has older or legacy nodes.
+    pub fn touch(
+        &self,
+        key: &[u8],
+        ttl: Option<Duration>,
+        if_version: Option<i64>,
+    ) -> Result<WriteOutcome, StoreError> {
+        let terms = Terms::touch(ttl, if_version);
+        Ok(self.writer.execute(key, None, terms)?.outcome)
+    }
+
+    /// Like [`try_write`](Store::try_write), but the new value expires when the present value would have.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`touch`](Store::touch).
+    pub fn write_keeping_ttl(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        if_version: Option<i64>,
+    ) -> Result<WriteOutcome, StoreError> {
+        let terms = Terms::keep_ttl(if_version);
+        Ok(self.writer.execute(key, Some(value), terms)?.outcome)
+    }
+
     /// Writes or deletes several keys, as [`write`](Store::write) does. The batch is not atomic: each write
     /// takes effect independently. If a key appears more than once, its last value wins.
     ///
@@ -229,7 +273,7 @@ impl Store {
     ) -> Result<Vec<Result<WriteOutcome, Refusal>>, Refusal> {
         let requests = pairs.into_iter().map(|pair| self.writer.request(pair));
         let results = self.writer.write_requests(requests.collect())?.into_iter();
-        Ok(results.map(|result| result.map_err(String::from)).collect())
+        Ok(results.map(|result| Ok(result?.outcome)).collect())
     }
 
     /// Takes the error that forced the store to stop. Returns `None` if there was no such error.
@@ -239,7 +283,7 @@ impl Store {
 
     /// Delays each page of a rebalance by `delay`, so that tests can observe a rebalance in progress.
     #[cfg(feature = "testing")]
-    pub fn delay_pages(&self, delay: std::time::Duration) {
+    pub fn delay_pages(&self, delay: Duration) {
         let millis = delay.as_millis() as u64;
         self.puller
             .page_delay

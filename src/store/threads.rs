@@ -109,7 +109,8 @@ fn move_keys(store: &Store) {
 }
 
 /// Runs the expiry thread, which deletes expired values even if no client reads them. It also checks whether
-/// nodes with a full disk have free space again, and logs when this node's memory is full.
+/// nodes with a full disk have free space again, logs when this node's memory is full, and frees the numbers of
+/// old increments.
 fn expire_values(store: &Store) {
     let (mut cursor, mut memory_log) = (Cursor::default(), MemoryLog::default());
     while store.view.wait_until_in_service() {
@@ -123,6 +124,7 @@ fn expire_values(store: &Store) {
         };
         store.coordinator.full_disks.refresh(&store.peers);
         memory_log.update(store.storage.full_memory());
+        store.dedup.sums.drop_old(store.view.clock_ms());
         store.view.rest(EXPIRY_PAUSE);
     }
 }

@@ -72,6 +72,11 @@ pub(super) fn in_millis(millis: i64) -> Option<Instant> {
     Instant::now().checked_add(Duration::from_millis(millis.max(0) as u64))
 }
 
+/// Converts a time to live from its Thrift form, in which 0 means that the value never expires.
+pub(super) fn ttl_of(millis: i64) -> Option<Duration> {
+    (millis != 0).then(|| Duration::from_millis(millis.max(0) as u64))
+}
+
 /// Returns this host's wall clock in milliseconds since 1970. It is meant for clients: nodes use cluster time.
 pub(crate) fn unix_millis() -> i64 {
     unix_time().as_millis() as i64

@@ -19,6 +19,8 @@ class RefusalKind(Enum):
     UNSUPPORTED = 5
     INVALID = 6
     ABORTED = 7
+    NOT_A_NUMBER = 8
+    OVERFLOW = 9
 
 
 class Error(Exception):

@@ -29,6 +29,7 @@ UPLOAD_SPEED = 64 * 1024  # bytes per second; an attempt gets extra time to send
 TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
 
 T = TypeVar("T")
+Send = Callable[[Connection, list[ttypes.Write]], list[ttypes.WriteResult]]
 
 
 class Topology(NamedTuple):
@@ -67,8 +68,11 @@ class Router:
 
         return self._until_done(keys, True, attempt, sum(map(len, keys)))
 
-    def write(self, writes: list[ttypes.Write]) -> list[ttypes.WriteResult]:
-        """Executes these writes, which must have distinct keys and fit into one message."""
+    def write(self, writes: list[ttypes.Write], send: Send | None = None) -> list[ttypes.WriteResult]:
+        """Executes these writes, which must have distinct keys and fit into one message.
+
+        If `send` is given, it makes each call instead of `write_many`.
+        """
         started = now()
         in_doubt: set[int] = set()  # the indexes of the writes that have an attempt without a result
 
@@ -83,7 +87,7 @@ class Router:
             newly_sent = set(indexes) - in_doubt
             in_doubt.update(newly_sent)
             try:
-                replies = node.stub.write_many(batch)
+                replies = send(node, batch) if send else node.stub.write_many(batch)
             except ttypes.Refused:
                 # A refusal of the whole call means that this attempt did nothing.
                 in_doubt.difference_update(newly_sent)

@@ -10,10 +10,10 @@ from datetime import timedelta
 from functools import partial
 from typing import Generic, Literal, TypeVar, cast, overload
 
-from . import status
+from . import status, updates
 from .connection import MAX_VALUE, now
 from .errors import Conflict
-from .gen.diststore.ttypes import Write, WriteResult
+from .gen.diststore.ttypes import Update, UpdateKind, Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
 from .network import MAX_TIMEOUT, Network
 from .peers import STORE
@@ -143,15 +143,52 @@ class Store(Network, Generic[V]):
         return Entry(self._value_of(key, found.value), found.version, expires_at)
 
     def put(
-        self, key: Key, value: Value, *, ttl: float | timedelta | None = None, if_version: int | None = None
+        self,
+        key: Key,
+        value: Value,
+        *,
+        ttl: float | timedelta | None = None,
+        if_version: int | None = None,
+        keep_ttl: bool = False,
     ) -> int:
         """Writes a value, waits until all replicas have it, and returns its version.
 
-        If `ttl` is given, the value expires after that many seconds. If `if_version` is given, the write
-        raises `Conflict` unless the key currently has that version. Use `if_version=0` to require that the
-        key has no value.
+        If `ttl` is given, the value expires after that many seconds. With `keep_ttl=True`, it expires when
+        the present value would have. If `if_version` is given, the write raises `Conflict` unless the key
+        currently has that version. Use `if_version=0` to require that the key has no value.
         """
-        return int(self._write(Write(_key(key), _value(value), ttl=_millis(ttl)), if_version).version)
+        if keep_ttl and ttl is not None:
+            raise ValueError("pass either ttl or keep_ttl=True, not both")
+        write = Write(_key(key), _value(value), ttl=_millis(ttl))
+        return int(self._write(write, if_version, UpdateKind.KEEP_TTL if keep_ttl else None).version)
+
+    def increment(self, key: Key, by: int = 1, ttl: float | timedelta | None = None) -> int:
+        """Adds `by` to a counter exactly once, and returns the new number.
+
+        A counter is a signed 64-bit number in decimal text, and a missing key counts as 0. The key keeps its
+        expiry, and `ttl` applies only if this call creates the key. If the value is not a number, or if the
+        result would overflow, the call raises `Refused` and changes nothing.
+        """
+        if type(by) is not int:
+            raise TypeError(f"by must be an int, not {type(by).__name__}")
+        if not -(2**63) <= by < 2**63:
+            raise ValueError(f"by must be between -2**63 and 2**63 - 1, not {by}")
+        update = Update(UpdateKind.INCREMENT, Write(_key(key), ttl=_millis(ttl)), by)
+        return int(updates.execute(self._router, update, self._deadline()).number)
+
+    def touch(self, key: Key, ttl: float | timedelta | None, *, if_version: int | None = None) -> int:
+        """Makes a value expire after `ttl` seconds, or never if `ttl` is None.
+
+        The value stays the same, but gets a new version. Returns that version, or 0 if the key has no value.
+        With `if_version`, the call raises `Conflict` unless the key has an unexpired value with that version.
+        """
+        write = Write(_key(key), ttl=_millis(ttl))
+        result = self._write(write, if_version, UpdateKind.TOUCH)
+        if result.existed:
+            return int(result.version)
+        if if_version is not None:
+            raise Conflict(write.key, 0)
+        return 0
 
     def delete(self, key: Key, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns true if it had a value. `if_version` works as it does in `put`."""
@@ -234,13 +271,16 @@ class Store(Network, Generic[V]):
         returned: object = data.decode("utf-8", errors) if self._is_text else data
         return cast("V", returned)
 
-    def _write(self, write: Write, if_version: int | None) -> WriteResult:
+    def _write(self, write: Write, if_version: int | None, kind: int | None = None) -> WriteResult:
         if if_version is not None and type(if_version) is not int:
             raise TypeError(f"if_version must be an int, not {type(if_version).__name__}")
         if not 0 <= (if_version or 0) < 2**63:
             raise ValueError(f"if_version must be between 0 and 2**63 - 1, not {if_version}")
         write.if_version = if_version
-        result = self._router.write([write])[0]
+        if kind is None:
+            result = self._router.write([write])[0]
+        else:
+            result = updates.execute(self._router, Update(kind, write), self._deadline())
         if result.differs:
             raise Conflict(write.key, result.version)
         return result

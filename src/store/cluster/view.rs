@@ -19,9 +19,11 @@ use arc_swap::Guard;
 use crate::error::Error;
 use crate::location::Location;
 use crate::node::Node;
+use crate::refusal::StoreError;
 use crate::retry::jittered;
 use crate::shutdown::Shutdown;
 use crate::store::consensus::Agreement;
+use crate::store::features::{FEATURE_LEVEL, Feature};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
@@ -124,6 +126,33 @@ impl View {
     /// Sets the time, on [`clock_ms`](View::clock_ms), until which confirmations allow this node to serve.
     pub fn set_quorum_until(&self, until: u64) {
         self.quorum_until.store(until, Relaxed);
+    }
+
+    /// Checks that all members support `feature`. Never blocks.
+    ///
+    /// # Errors
+    /// Fails if the cluster has legacy nodes, or if a member has reported that it lacks the feature.
+    pub fn require(&self, feature: Feature) -> Result<(), StoreError> {
+        if self.node.has_legacy() {
+            return Err(feature.refusal("the cluster has legacy nodes"));
+        }
+        for (peer, level) in self.routing().feature_levels() {
+            if !feature.is_in(*level) {
+                let obstacle = format!("the member {} runs an older release", peer.location);
+                return Err(feature.refusal(&obstacle));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the lowest feature level that a member has reported. Never blocks.
+    pub fn feature_level(&self) -> i32 {
+        if self.node.has_legacy() {
+            return 0;
+        }
+        let routing = self.routing();
+        let levels = routing.feature_levels().values().copied();
+        levels.fold(FEATURE_LEVEL, i32::min)
     }
 
     /// Returns where `key` must currently be read.

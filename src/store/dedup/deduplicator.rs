@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use log::debug;
 
 use super::result_cache::{ResultCache, WriteStatus};
+use super::sums::Sums;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::parallel::parallel_map;
 use crate::refusal::RefusalKind;
@@ -36,7 +37,7 @@ use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;
 use crate::store::placement::{Key, NodeId};
-use crate::store::request::{WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::request::{Executed, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::writer_of;
@@ -61,6 +62,8 @@ pub(crate) struct Deduplicator {
     pub(super) lookup: Arc<Lookup>,
     /// The results of recent writes, from which retries are answered.
     pub recent: ResultCache,
+    /// The numbers that belong to the results of increments.
+    pub sums: Sums,
     /// The results that this node or another node read from its disk at startup. They wait here until it is
     /// known whether their writes took effect.
     pub recovered_writes: ResultCache,
@@ -88,6 +91,7 @@ impl Deduplicator {
             storage: storage.clone(),
             lookup: lookup.clone(),
             recent: ResultCache::default(),
+            sums: Sums::default(),
             recovered_writes: ResultCache::default(),
             restored_at: AtomicI64::new(-1),
             asks_all_until: AtomicU64::default(),
@@ -267,7 +271,7 @@ impl Deduplicator {
                 return ids.map(|id| (id, WriteReply::Unfinished)).collect();
             };
             for (id, result) in ids.clone().zip(results) {
-                let reply = WriteReply::from(result);
+                let reply = self.without_number(id, WriteReply::from(result));
                 // A peer sends the default result for a write that it does not know.
                 if reply == WriteReply::Done(WriteOutcome::default()) {
                     continue;
@@ -285,6 +289,28 @@ impl Deduplicator {
         combined
     }
 
+    /// Moves the number in a peer's reply about an increment to `sums`, and returns the rest of the reply.
+    fn without_number(&self, id: WriteId, reply: WriteReply) -> WriteReply {
+        let WriteReply::Counted(outcome, number) = reply else {
+            return reply;
+        };
+        self.record_sums(&[Sum { id, number }], outcome.version);
+        WriteReply::Done(outcome)
+    }
+
+    /// Records the numbers of the increments in the write that has this version.
+    pub fn record_sums(&self, sums: &[Sum], version: i64) {
+        for sum in sums {
+            self.sums.record(*sum, version, self.view.clock_ms());
+        }
+    }
+
+    /// Returns the result of a write together with its number, if this node has one.
+    pub fn with_number(&self, id: WriteId, outcome: WriteOutcome) -> Executed {
+        let number = self.sums.look_up(id, outcome.version);
+        Executed { outcome, number }
+    }
+
     /// Answers a peer's `recall_writes` call with one reply for each id. The peer will execute the writes
     /// that no member knows. If a write is pending on this node, the function first asks the write's
     /// coordinator.
@@ -292,7 +318,10 @@ impl Deduplicator {
         let now = self.view.clock_ms();
         let mut replies = Vec::with_capacity(ids.len());
         for id in ids {
-            replies.push(self.reply_to_peer(id, now));
+            replies.push(match self.reply_to_peer(id.clone(), now) {
+                WriteReply::Done(outcome) => self.with_number(id.into(), outcome).into(),
+                reply => reply,
+            });
         }
         replies
     }
@@ -345,7 +374,7 @@ fn rank(reply: &WriteReply) -> u8 {
     match reply {
         WriteReply::Unfinished | WriteReply::NotPrimary => 2,
         WriteReply::Refused(_) => 1,
-        WriteReply::Done(_) => 0,
+        WriteReply::Done(_) | WriteReply::Counted(..) => 0,
     }
 }
 

@@ -18,9 +18,12 @@
 //! is unknown. The opposite case exists too: a replica can have a cached result for a write that will never
 //! take effect. The module `skipped` removes such results, so that a retry of the write is executed.
 //!
+//! The result of an increment also has a number. `sums` keeps those numbers, which travel with the results.
+//!
 //! This module calls `cluster`, `storage` and `lookup`.
 
 pub(super) mod deduplicator;
 pub mod result_cache;
 pub(super) mod skipped;
+mod sums;
 pub mod transfer;

@@ -5,9 +5,9 @@
 //! reaches it. Nobody will ever read W1, and yet some replicas have cached a successful result for it.
 //!
 //! If W2 is a plain put, the cached result is still correct, because W1 can count as having taken effect just
-//! before W2. A conditional write, a deletion and a rollback are different, because each depends on the entry
-//! that it replaces. No other write fits between that entry and W2. In that case W1 is *skipped*: it has had
-//! no effect, and a retry of W1 must be executed instead of being answered from the cache.
+//! before W2. A conditional write, an update, a deletion and a rollback are different, because each depends on
+//! the entry that it replaces. No other write fits between that entry and W2. In that case W1 is *skipped*: it
+//! has had no effect, and a retry of W1 must be executed instead of being answered from the cache.
 //!
 //! A write that depends on the previous entry therefore names the version that it replaces. Each replica then
 //! forgets the results of its pending writes whose versions lie between that version and the new version.
@@ -17,7 +17,7 @@ use std::ops::Range;
 use super::deduplicator::Deduplicator;
 use super::result_cache::WriteStatus;
 use crate::store::placement::Key;
-use crate::store::request::{WriteId, WriteOutcome};
+use crate::store::request::{WriteId, WriteOutcome, ids_of};
 use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::store::versions::{undo_of, writer_of, written_at};
@@ -124,10 +124,10 @@ impl Deduplicator {
             // Only successes are forgotten. The result of a rollback or an unmet condition says that the
             // write had no effect, which is still true. It stays cached so that a delayed attempt is not
             // executed.
-            if let Some(id) = write.id
-                && is_success(write.outcome)
-            {
-                self.recent.forget(id, write.outcome);
+            if is_success(write.outcome) {
+                for id in ids_of(write.id, &write.sums) {
+                    self.recent.forget(id, write.outcome);
+                }
             }
         }
     }

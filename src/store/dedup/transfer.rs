@@ -23,7 +23,7 @@ use super::result_cache::{CachedResult, END, ResultPage};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
-use crate::store::request::{WriteId, WriteOutcome};
+use crate::store::request::{Sum, WriteId, WriteOutcome};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 
 impl Deduplicator {
@@ -88,7 +88,11 @@ impl Deduplicator {
             let _ = self.restored_at.compare_exchange(-1, at, Relaxed, Relaxed);
         }
         for write in page.writes.unwrap_or_default() {
+            let number = write.number;
             let (write, is_from_disk) = from_recent_write(write);
+            let id = write.id;
+            let sum = number.map(|number| Sum { id, number });
+            self.record_sums(sum.as_slice(), write.outcome.version);
             // A result from a disk must not answer retries yet, because its write may have been replaced.
             let cache = if is_from_disk {
                 &self.recovered_writes
@@ -124,12 +128,16 @@ impl Deduplicator {
         }
         let now = self.view.clock_ms();
         let mut writes = Vec::new();
+        let encode = |write: &CachedResult, is_from_disk| wire::RecentWrite {
+            number: self.sums.look_up(write.id, write.outcome.version),
+            ..to_recent_write(write, is_from_disk)
+        };
         let mut next = Some(position);
         // The recovered results must be read first. A result that is confirmed in the meantime moves from
         // `recovered_writes` to `recent`, and a scan in the opposite order could miss it in both caches.
         if position < END {
             let page = self.recovered_writes.page(position, now, wanted);
-            writes.extend(page.writes.iter().map(|write| to_recent_write(write, true)));
+            writes.extend(page.writes.iter().map(|write| encode(write, true)));
             next = page.next.or(Some(END));
         }
         if let Some(start) = next
@@ -144,7 +152,7 @@ impl Deduplicator {
                 pending_writes.map(|write| write.version).collect();
             for write in &page.writes {
                 if !pending_versions.contains(&write.outcome.version) {
-                    writes.push(to_recent_write(write, false));
+                    writes.push(encode(write, false));
                 }
             }
             next = page.next.map(|next| END + next);
@@ -239,6 +247,7 @@ fn to_recent_write(write: &CachedResult, is_from_disk: bool) -> wire::RecentWrit
         differs: Some(outcome.is_unmet),
         is_undone: Some(outcome.is_undone),
         is_from_disk: Some(is_from_disk),
+        number: None,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decodes the three fast-path calls and encodes their replies, in Thrift's binary protocol.
+//! Decodes the fast-path calls and encodes their replies, in Thrift's binary protocol.
 
 use crate::refusal::StoreError;
 use crate::store::versions::Entry;
@@ -7,6 +7,7 @@ use crate::store::versions::Entry;
 const FETCH: &[u8] = b"fetch";
 pub(super) const FETCH_AS_OWNER: &[u8] = b"fetch_as_owner";
 const WRITE: &[u8] = b"write";
+const INCREMENT: &[u8] = b"increment";
 
 /// The first bytes of a strict message header: the protocol version and the message type (call or reply).
 const CALL: &[u8] = &[0x80, 1, 0, 1];
@@ -36,12 +37,42 @@ pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
 
 /// Encodes the reply to a `write` call.
 pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
+    number_reply(WRITE, sequence, result)
+}
+
+/// The arguments of `increment`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Increment<'a> {
+    pub key: &'a [u8],
+    pub amount: i64,
+    pub ttl: i64,
+}
+
+/// Parses an `increment` call at the start of `bytes`. Returns the sequence number, the arguments and the
+/// remaining bytes, or `None` if there is no complete `increment` call.
+pub(super) fn split_increment(bytes: &[u8]) -> Option<([u8; 4], Increment<'_>, &[u8])> {
+    let (sequence, rest) = split_call(INCREMENT, bytes)?;
+    let (key, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 1])?)?;
+    let (amount, rest) = rest.strip_prefix(&[I64, 0, 2])?.split_first_chunk()?;
+    let (ttl, rest) = rest.strip_prefix(&[I64, 0, 3])?.split_first_chunk()?;
+    let (amount, ttl) = (i64::from_be_bytes(*amount), i64::from_be_bytes(*ttl));
+    let arguments = Increment { key, amount, ttl };
+    Some((sequence, arguments, rest.strip_prefix(&[STOP])?))
+}
+
+/// Encodes the reply to an `increment` call.
+pub(super) fn increment_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
+    number_reply(INCREMENT, sequence, result)
+}
+
+/// Encodes the reply to a method that returns an `i64`.
+fn number_reply(method: &[u8], sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
     let mut reply = Vec::with_capacity(64);
-    put_reply_header(WRITE, sequence, &mut reply);
+    put_reply_header(method, sequence, &mut reply);
     match result {
-        Ok(version) => {
+        Ok(number) => {
             reply.extend_from_slice(&[I64, 0, 0]);
-            reply.extend_from_slice(&version.to_be_bytes());
+            reply.extend_from_slice(&number.to_be_bytes());
             reply.push(STOP);
         }
         Err(error) => put_refused(error, &mut reply),
@@ -243,6 +274,17 @@ mod tests {
             assert_eq!(split_fetch_as_owner(&twice), Some(expected));
             assert!((0..sent.len()).all(|part| split_fetch_as_owner(&sent[..part]).is_none()));
         }
+    }
+
+    #[test]
+    fn an_increment_of_the_generated_client_is_decoded_and_answered() {
+        let (key, amount, ttl) = (&b"key"[..], -7, 60_000);
+        let reply = increment_reply(FIRST, Ok(-5));
+        let (sent, number) = call(|client| client.increment(key.to_vec(), amount, ttl), &reply);
+        assert_eq!(number.unwrap(), -5);
+        let expected = (FIRST, Increment { key, amount, ttl }, &[][..]);
+        assert_eq!(split_increment(&sent), Some(expected));
+        assert!((0..sent.len()).all(|part| split_increment(&sent[..part]).is_none()));
     }
 
     #[test]

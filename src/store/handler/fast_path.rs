@@ -1,4 +1,5 @@
-//! The store's fast path, which handles `fetch`, `fetch_as_owner` and `write` without the generated code.
+//! The store's fast path, which handles `fetch`, `fetch_as_owner`, `write` and `increment` without the
+//! generated code.
 //!
 //! Nearly all calls to a busy store are single-key reads, single-key writes and forwarded reads. For these
 //! calls, the generated code takes several times as long as the lookup itself. It also blocks the
@@ -13,21 +14,21 @@ use std::sync::Arc;
 use log::debug;
 
 use super::codec::{
-    FETCH_AS_OWNER, put_fetch_as_owner_reply, put_fetched, put_refused, put_reply_header,
-    split_fetch, split_fetch_as_owner, split_write, write_reply,
+    FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
+    put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
 };
-use crate::refusal::{RefusalKind, StoreError};
+use crate::refusal::RefusalKind;
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
 use crate::store::lookup::Lookup;
 use crate::store::placement::Key;
 use crate::store::reading::fetch::Fetcher;
 use crate::store::rebalance::ReadRoute;
-use crate::store::request::WriteOutcome;
-use crate::store::types::call_deadline;
+use crate::store::request::{Executed, Terms};
+use crate::store::types::{call_deadline, ttl_of};
 use crate::store::versions::Value;
 use crate::store::wire::NOT_AN_OWNER;
-use crate::store::writing::writer::Writer;
+use crate::store::writing::writer::{Writer, Written};
 
 /// The components that serve the fast-path calls.
 pub(super) struct FastCalls {
@@ -46,6 +47,7 @@ impl FastPath for FastCalls {
         self.try_fetch(call, reply, defer)
             .or_else(|| self.try_fetch_as_owner(call, reply))
             .or_else(|| self.try_write(call, defer))
+            .or_else(|| self.try_increment(call, defer))
     }
 }
 
@@ -106,9 +108,29 @@ impl FastCalls {
         self.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
         debug!("received {}", Key::new(key));
-        let on_done = move |result: Result<WriteOutcome, StoreError>| {
-            let result = result.as_ref().map(|outcome| outcome.version);
+        let on_done = move |result: Written| {
+            let result = result.as_ref().map(|done| done.outcome.version);
             responder.reply(&write_reply(sequence, result), result.is_err());
+        };
+        self.writer.start_write((request, Box::new(on_done)));
+        Some(call.len() - rest.len())
+    }
+
+    /// Starts an increment in the same way as a write.
+    fn try_increment(
+        &self,
+        call: &[u8],
+        defer: &mut dyn FnMut() -> Option<Responder>,
+    ) -> Option<usize> {
+        let (sequence, asked, rest) = split_increment(call)?;
+        let terms = Terms::increment(asked.amount, ttl_of(asked.ttl));
+        let request = self.writer.request_with((asked.key.to_vec(), None), terms);
+        self.writer.check_writes([&request]).ok()?;
+        let responder = defer()?;
+        let on_done = move |result: Written| {
+            let number = result.and_then(Executed::sum);
+            let reply = increment_reply(sequence, number.as_ref().copied());
+            responder.reply(&reply, number.is_err());
         };
         self.writer.start_write((request, Box::new(on_done)));
         Some(call.len() - rest.len())

@@ -10,8 +10,10 @@ use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::request::{WriteReply, WriteRequest};
-use crate::store::types::call_deadline;
-use crate::store::wire::{NOT_AN_OWNER, invalid, members, refused, to_read_result, to_requests};
+use crate::store::types::{call_deadline, ttl_of};
+use crate::store::wire::{
+    NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
+};
 use crate::sys::Instant;
 
 /// How long a primary keeps a caller waiting for a pending write to commit.
@@ -25,6 +27,50 @@ impl StoreHandler {
     /// Decodes incoming writes and sets their deadlines.
     fn requests(&self, writes: Vec<wire::Write>) -> thrift::Result<Vec<WriteRequest>> {
         to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(invalid)
+    }
+
+    /// Decodes incoming updates in the same way.
+    fn update_requests(&self, updates: Vec<wire::Update>) -> thrift::Result<Vec<WriteRequest>> {
+        let decoded: Result<(Vec<_>, Vec<_>), _> = updates.into_iter().map(from_update).collect();
+        let (writes, updates) = decoded.map_err(invalid)?;
+        let mut requests = self.requests(writes)?;
+        for (request, update) in requests.iter_mut().zip(updates) {
+            request.update = update;
+        }
+        Ok(requests)
+    }
+
+    /// Sends a client's writes to their primaries, and encodes the results.
+    fn execute(&self, requests: Vec<WriteRequest>) -> thrift::Result<Vec<wire::WriteResult>> {
+        let results = self.writer.write_requests(requests)?;
+        let reply = |result| match result {
+            Ok(executed) => WriteReply::from(executed),
+            Err(why) => WriteReply::Refused(why),
+        };
+        let replies = results.into_iter().map(reply);
+        Ok(replies.map(Into::into).collect())
+    }
+
+    /// Executes writes that were sent to the process with this generation as their primary.
+    fn execute_as_primary(
+        &self,
+        requests: Vec<WriteRequest>,
+        generation: i64,
+    ) -> wire::PrimaryReply {
+        self.throttle.record_call();
+        let primary = NodeId {
+            generation,
+            ..self.view.routing().me().clone()
+        };
+        // Increments of one key from different callers would otherwise take turns at the key's lock, and each
+        // would need a round of replication of its own.
+        let replies = if requests.iter().any(|request| request.amount().is_some()) {
+            self.writer.attempt_in_batch(&primary, requests)
+        } else {
+            self.primary.write_as_primary(&primary, &requests)
+        };
+        let results: Vec<wire::WriteResult> = replies.into_iter().map(Into::into).collect();
+        wire::PrimaryReply::new(results, self.view.clock_ms() as i64)
     }
 }
 
@@ -82,18 +128,30 @@ impl StoreSyncHandler for StoreHandler {
         Ok(WriteReply::Done(outcome).into())
     }
 
+    fn handle_increment(&self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+        Ok(self.increment(&key, amount, ttl_of(ttl))?)
+    }
+
+    fn handle_touch(&self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+        Ok(self.touch(&key, ttl_of(ttl), None)?.existed)
+    }
+
+    fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        Ok(self.write_keeping_ttl(&key, &value, None)?.version)
+    }
+
     fn handle_write_many(
         &self,
         writes: Vec<wire::Write>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        let requests = self.requests(writes)?;
-        let results = self.writer.write_requests(requests)?;
-        let reply = |result| match result {
-            Ok(outcome) => WriteReply::Done(outcome),
-            Err(why) => WriteReply::Refused(why),
-        };
-        let replies = results.into_iter().map(reply);
-        Ok(replies.map(Into::into).collect())
+        self.execute(self.requests(writes)?)
+    }
+
+    fn handle_update_many(
+        &self,
+        updates: Vec<wire::Update>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        self.execute(self.update_requests(updates)?)
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
@@ -121,12 +179,11 @@ impl StoreSyncHandler for StoreHandler {
         let read = read.filter(|read| read.id() != current.id());
         let read_members = read.map(|read| members(read)).unwrap_or_default();
         let has_legacy = self.view.node.has_legacy();
-        Ok(wire::Topology::new(
-            members(current),
-            has_legacy,
-            read_members,
-            self.view.node.network(),
-        ))
+        let network = self.view.node.network();
+        Ok(wire::Topology {
+            feature_level: Some(self.view.feature_level()),
+            ..wire::Topology::new(members(current), has_legacy, read_members, network)
+        })
     }
 
     fn handle_scan(
@@ -146,19 +203,15 @@ impl StoreSyncHandler for StoreHandler {
         writes: Vec<wire::Write>,
         generation: i64,
     ) -> thrift::Result<wire::PrimaryReply> {
-        self.throttle.record_call();
-        let requests = self.requests(writes)?;
-        let primary = NodeId {
-            generation,
-            ..self.view.routing().me().clone()
-        };
+        Ok(self.execute_as_primary(self.requests(writes)?, generation))
+    }
 
-        let replies = self.primary.write_as_primary(&primary, &requests);
-        let results: Vec<wire::WriteResult> = replies.into_iter().map(Into::into).collect();
-        Ok(wire::PrimaryReply::new(
-            results,
-            self.view.clock_ms() as i64,
-        ))
+    fn handle_update_as_primary(
+        &self,
+        updates: Vec<wire::Update>,
+        generation: i64,
+    ) -> thrift::Result<wire::PrimaryReply> {
+        Ok(self.execute_as_primary(self.update_requests(updates)?, generation))
     }
 
     fn handle_replicate(

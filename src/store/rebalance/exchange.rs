@@ -7,6 +7,7 @@
 
 use super::state::Rebalance;
 use super::status::{PlacementHistory, RebalanceStatus};
+use crate::store::features::FEATURE_LEVEL;
 use crate::store::placement::NodeId;
 
 /// The maximum number of placements accepted in a peer's status. Real placement lists are far shorter.
@@ -33,6 +34,7 @@ impl Rebalance {
             switch_number: self.switch_number,
             recovered: self.recovered(),
             is_forced: self.is_forced(),
+            feature_level: FEATURE_LEVEL,
         }
     }
 

@@ -3,7 +3,7 @@
 //! The snapshot determines which node answers a read and which replicas a write must reach. Requests load
 //! the latest snapshot without taking a lock. Every change to the rebalancing state publishes a new snapshot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::fence;
@@ -11,6 +11,7 @@ use std::sync::atomic::fence;
 use super::Phase;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
+use crate::store::features::Feature;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
 
@@ -66,6 +67,8 @@ pub struct Routing {
     pub(super) has_unknown_writer: bool,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
+    /// The [feature level](crate::store::features) of each active peer that has sent its status.
+    pub(super) feature_levels: BTreeMap<NodeId, i32>,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -94,6 +97,7 @@ impl Routing {
             drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
             missing: Vec::new(),
+            feature_levels: BTreeMap::new(),
             write_counter: Arc::default(),
         }
     }
@@ -185,6 +189,23 @@ impl Routing {
     /// list is empty at all other times.
     pub fn missing(&self) -> &[NodeId] {
         &self.missing
+    }
+
+    /// Returns the feature level of each active peer that has reported it. A peer does so while it joins.
+    pub fn feature_levels(&self) -> &BTreeMap<NodeId, i32> {
+        &self.feature_levels
+    }
+
+    /// Returns true if `node` is this node, or has reported that it supports `feature`.
+    pub fn supports(&self, node: &NodeId, feature: Feature) -> bool {
+        let level = self.feature_levels.get(node);
+        *node == self.me || level.is_some_and(|level| feature.is_in(*level))
+    }
+
+    /// Returns true if every replica of `key` in the current placement is known to support `feature`.
+    pub fn replicas_support(&self, key: Key<'_>, feature: Feature) -> bool {
+        let mut replicas = self.current().owners(key, self.replicas.unwrap_or(0));
+        replicas.all(|node| self.supports(node, feature))
     }
 
     /// Returns the sequence that numbers the writes that this process coordinates.

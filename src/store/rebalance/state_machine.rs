@@ -182,6 +182,8 @@ impl Rebalance {
         self.routing.has_unknown_writer =
             undrained.any(|node| self.may_have_unknown_placement(node));
         self.routing.missing = self.missing();
+        let level = |node: &NodeId| Some((node.clone(), self.statuses.get(node)?.feature_level));
+        self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
             "a node that has switched must read by the current placement"

@@ -56,6 +56,8 @@ pub struct RebalanceStatus {
     pub recovered: Option<Saved>,
     /// Whether the operator has told the sender to start without waiting for missing members.
     pub is_forced: bool,
+    /// Says which [features](crate::store::features) the sender supports.
+    pub feature_level: i32,
 }
 
 /// The placement list and the cluster settings, which an admitted node sends to a joining node.

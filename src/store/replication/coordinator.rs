@@ -24,7 +24,7 @@ use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
-use crate::store::request::WriteReply;
+use crate::store::request::{PendingWrite, WriteReply};
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
@@ -256,7 +256,7 @@ impl Coordinator {
     /// Removes the "running" mark of these writes from the result cache, without recording a result. Call
     /// this for writes that this node will not commit, or their retries would keep waiting for them.
     pub fn abandon(&self, writes: &KeyWrites) {
-        for id in writes.writes().iter().filter_map(|write| write.id) {
+        for id in writes.writes().iter().flat_map(PendingWrite::ids) {
             self.dedup.recent.abandon(id);
         }
     }
@@ -285,9 +285,10 @@ impl Coordinator {
         // The results are cached while the key is still locked, so that the next attempt of a write finds
         // its result and is not executed again.
         let now = self.view.clock_ms();
-        for (nth, write) in writes.writes().iter().enumerate() {
-            // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
-            let Some(id) = write.id else { continue };
+        // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
+        let all = writes.writes().iter();
+        let requests = all.flat_map(|write| write.ids().map(move |id| (id, write)));
+        for (nth, (id, write)) in requests.enumerate() {
             self.dedup.recent.record(id, key.point, write.outcome, now);
             if let Some(&index) = execution.indexes.get(nth)
                 && let Some(reply) = replies.get_mut(index)

@@ -15,7 +15,7 @@ pub(crate) struct Execution {
     /// The deadline after which the coordinator tries to roll the writes back. It is None if there is nothing
     /// to roll back, because the execution only resends an entry (a replay) or reports an unmet condition.
     pub deadline: Option<Instant>,
-    /// For each write, the index of its request in the primary's batch. Empty if no caller is waiting.
+    /// For each id of the writes, the index of its request in the primary's batch. Empty if no caller waits.
     pub indexes: Vec<usize>,
     /// The lock on the key. It is None if this node is completing (replaying) a dead coordinator's write.
     pub lock: Option<KeyGuard>,

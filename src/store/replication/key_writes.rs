@@ -40,7 +40,7 @@ use std::sync::Arc;
 use crate::refusal::{RefusalKind, StoreError};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
-use crate::store::request::{PendingWrite, WriteId, WriteOutcome};
+use crate::store::request::{PendingWrite, Sum, WriteId, WriteOutcome};
 use crate::store::storage::pending_writes::PendingEntry;
 use crate::store::versions::{Entry, undo_of};
 
@@ -69,8 +69,8 @@ enum State {
     Writing {
         /// The key's entry before the first write. A rollback restores its value.
         before: Option<Entry>,
-        /// True for a single conditional write. Its condition was checked against `before`, so the write is
-        /// valid only if no other write of the key comes between the two.
+        /// True for a single conditional write or update. It was checked against `before` or derived from it,
+        /// so it is valid only if no other write of the key comes between the two.
         is_conditional: bool,
         /// True if the writes got larger versions because another process had written the key. A rollback
         /// would overwrite that other write.
@@ -132,6 +132,7 @@ impl KeyWrites {
             outcome: pending.outcome,
             // The dead primary may have acknowledged the write, so no replica may reject it for lack of room.
             must_keep: true,
+            sums: pending.sums,
         };
         KeyWrites {
             key: pending.key,
@@ -155,6 +156,7 @@ impl KeyWrites {
         entry: Entry,
         id: WriteId,
         outcome: WriteOutcome,
+        sums: Vec<Sum>,
     ) -> KeyWrites {
         let pending = PendingEntry {
             key: key.bytes.to_vec(),
@@ -163,6 +165,7 @@ impl KeyWrites {
             replaces: None,
             id: Some(id),
             outcome,
+            sums,
         };
         KeyWrites::replay(pending, entry, ticket)
     }

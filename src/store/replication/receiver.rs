@@ -15,6 +15,7 @@ use crate::store::dedup::skipped::Skipped;
 use crate::store::durable::row::Change;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::{Key, NodeId};
+use crate::store::request::ids_of;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
 use crate::store::table::Applied;
@@ -140,14 +141,17 @@ impl ReplicaReceiver {
         let (key, write) =
             from_copy(encoded).map_err(|reason| rejected(RefusalKind::Invalid.because(reason)))?;
         let (key, version) = (Key::new(&key), write.entry.version);
+        let cache_results = || {
+            for id in ids_of(write.id, &write.sums) {
+                self.dedup
+                    .recent
+                    .record(id, key.point, write.outcome, self.view.clock_ms());
+            }
+        };
         // The result of a rollback is cached even if a newer write makes this node reject the entry below.
         // Otherwise the cache would still report a success for the write that was rolled back.
-        if write.outcome.is_undone
-            && let Some(id) = write.id
-        {
-            self.dedup
-                .recent
-                .record(id, key.point, write.outcome, self.view.clock_ms());
+        if write.outcome.is_undone {
+            cache_results();
         }
         self.check_own_write(key, version)?;
         if !write.must_keep {
@@ -188,10 +192,9 @@ impl ReplicaReceiver {
         changes.extend(change);
 
         // If the primary dies, this node may be the next primary and must recognize a retry of the write.
-        if let Some(id) = write.id {
-            self.dedup
-                .recent
-                .record(id, key.point, write.outcome, self.view.clock_ms());
+        if write.id.is_some() {
+            self.dedup.record_sums(&write.sums, version);
+            cache_results();
         }
         if is_pending {
             let entry = PendingEntry {
@@ -201,6 +204,7 @@ impl ReplicaReceiver {
                 replaces: write.replaces,
                 id: write.id,
                 outcome: write.outcome,
+                sums: write.sums,
             };
             // A delayed message can arrive after the coordinator has reported the write as committed. No
             // later message would commit the entry, so it is committed here.

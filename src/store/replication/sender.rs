@@ -24,6 +24,9 @@ const MAX_BATCH: usize = 256 * 1024;
 /// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 32;
 
+/// The number of bytes that each increment in a write adds to a message.
+const SUM_SIZE: usize = 38;
+
 /// One write for one replica. The fields are the replica, the group that the write belongs to, and the write.
 pub(super) type Outgoing<'a> = (&'a NodeId, &'a KeyWrites, &'a PendingWrite);
 
@@ -58,7 +61,8 @@ pub(super) fn send_writes(
         .iter()
         .enumerate()
         .map(|(index, (replica, writes, write))| {
-            let size = writes.key().bytes.len() + write.entry.value_len() + OVERHEAD;
+            let overhead = OVERHEAD + write.sums.len() * SUM_SIZE;
+            let size = writes.key().bytes.len() + write.entry.value_len() + overhead;
             // A message names a single coordinator. After this node has rejoined as a new process, writes
             // of the old process must not be sent under the new identity, so they get separate messages.
             let coordinator = Arc::as_ptr(writes.ticket().sequence());

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::store::placement::{Key, NodeId};
-use crate::store::request::{WriteId, WriteOutcome};
+use crate::store::request::{Sum, WriteId, WriteOutcome};
 use crate::store::table::Held;
 use crate::store::versions::Entry;
 use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
@@ -36,6 +36,8 @@ pub struct PendingEntry {
     pub id: Option<WriteId>,
     /// The result that the write will have if it commits with this version.
     pub outcome: WriteOutcome,
+    /// The increments that the write combines, if any.
+    pub sums: Vec<Sum>,
 }
 
 /// What a replica must do with a pending write whose coordinator is gone.
@@ -232,6 +234,7 @@ mod tests {
             version,
             replaces: None,
             id: None,
+            sums: Vec::new(),
             outcome: WriteOutcome {
                 version,
                 existed: false,

@@ -4,6 +4,7 @@
 //! version. Other missing fields default to zero or empty.
 
 mod rebalance;
+mod updates;
 mod writes;
 
 use crate::diststore::{self as wire};
@@ -15,6 +16,7 @@ use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::{Cursor, Page, STRIPES, stripe_of};
 use crate::store::versions::{Entry, Value, is_valid};
 
+pub use self::updates::{from_update, has_updates, to_updates};
 pub use self::writes::{from_copy, from_request, to_copy, to_requests};
 
 /// The maximum total number of members in the placements of one message: 128 placements of 128 members. The

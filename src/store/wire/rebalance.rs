@@ -71,6 +71,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             saved: saved(true),
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
+            feature_level: Some(status.feature_level),
         }
     }
 }
@@ -99,6 +100,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
                 .map(Saved::try_from)
                 .transpose()?,
             is_forced: status.is_forced.unwrap_or(false),
+            feature_level: status.feature_level.unwrap_or(0),
         })
     }
 }

@@ -6,7 +6,8 @@ use super::{DecodeError, from_key_value};
 use crate::diststore as wire;
 use crate::refusal::StoreError;
 use crate::store::request::{
-    Condition, PendingWrite, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+    Condition, Executed, PendingWrite, SentTo, Sum, WriteId, WriteIds, WriteOutcome, WriteReply,
+    WriteRequest,
 };
 use crate::store::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
 use crate::store::versions::Value;
@@ -66,8 +67,10 @@ pub fn to_requests(
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
         let value = write.value.map(|value| Value::of(&key, &value));
         Ok(WriteRequest {
-            expires: ttl.filter(|_| value.is_some()).and_then(in_millis),
+            expires: ttl.and_then(in_millis),
             value,
+            update: None,
+            may_restart: false,
             key,
             id: write.id.map_or_else(|| ids.next(), WriteId::from),
             // A write with an id but no deadline may have been delayed while its caller tried another node.
@@ -108,6 +111,10 @@ impl From<WriteReply> for wire::WriteResult {
             WriteReply::Done(done) => {
                 wire::WriteResult::new(done.version, done.existed, None, done.is_unmet)
             }
+            WriteReply::Counted(done, number) => wire::WriteResult {
+                number: Some(number),
+                ..WriteReply::Done(done).into()
+            },
             WriteReply::NotPrimary => code(NOT_PRIMARY),
             WriteReply::Unfinished => code(UNFINISHED),
             WriteReply::Refused(error) => wire::WriteResult {
@@ -126,18 +133,23 @@ impl From<wire::WriteResult> for WriteReply {
             }
             (None, NOT_PRIMARY) => WriteReply::NotPrimary,
             (None, UNFINISHED) => WriteReply::Unfinished,
-            (None, version) => WriteReply::Done(WriteOutcome {
-                version,
-                existed: result.existed.unwrap_or(false),
-                is_undone: false,
-                is_unmet: result.differs.unwrap_or(false),
-            }),
+            (None, version) => {
+                let outcome = WriteOutcome {
+                    version,
+                    existed: result.existed.unwrap_or(false),
+                    is_undone: false,
+                    is_unmet: result.differs.unwrap_or(false),
+                };
+                let number = result.number;
+                Executed { outcome, number }.into()
+            }
         }
     }
 }
 
 /// Encodes a pending write for one of the key's replicas.
 pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
+    let encode = |sum: &Sum| wire::Sum::new(wire::WriteId::from(sum.id), sum.number);
     wire::Copy {
         key: Some(key),
         value: write.entry.value.as_ref().map(|value| value.to_vec()),
@@ -150,6 +162,7 @@ pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
         differs: Some(write.outcome.is_unmet),
         expires_at: write.entry.expires_at(),
         replaces: write.replaces,
+        sums: (!write.sums.is_empty()).then(|| write.sums.iter().map(encode).collect()),
     }
 }
 
@@ -166,7 +179,12 @@ pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeErro
         is_undone: copy.is_undo.unwrap_or(false),
         is_unmet: copy.differs.unwrap_or(false),
     };
+    let decode = |sum: wire::Sum| Sum {
+        id: sum.id.unwrap_or_default().into(),
+        number: sum.number.unwrap_or(0),
+    };
     let write = PendingWrite {
+        sums: copy.sums.into_iter().flatten().map(decode).collect(),
         id: copy.id.map(WriteId::from),
         sequence: copy.sequence.unwrap_or(0),
         entry,

@@ -15,7 +15,7 @@ use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;
 use crate::store::request::{SentTo, WriteReply, WriteRequest};
 use crate::store::types::SplitStoreClient;
-use crate::store::wire::from_request;
+use crate::store::wire::{from_request, has_updates, to_updates};
 use crate::sys::Instant;
 
 /// The maximum size of the writes in one call, in bytes, unless a single write is larger.
@@ -142,21 +142,31 @@ impl RemotePrimaries {
                 .map(|(write, times)| from_request(write, *times))
                 .collect()
         };
-        self.call(primary, encode, on_sent).unwrap_or_default()
+        self.call(primary, writes, encode, on_sent)
+            .unwrap_or_default()
     }
 
-    /// Makes one `write_as_primary` call with the writes that `encode` returns, and records the primary's clock
-    /// from the reply. Returns None if the call fails.
+    /// Makes one call with `writes`, in the form that `encode` returns, and records the primary's clock from
+    /// the reply. Returns None if the call fails.
     fn call(
         &self,
         primary: &NodeId,
+        writes: &[WriteRequest],
         encode: impl Fn() -> Vec<wire::Write>,
         on_sent: &dyn Fn(),
     ) -> Option<Vec<WriteReply>> {
+        let generation = primary.generation;
+        // The second half of each call only reads the reply, so its arguments are placeholders.
         let result = self.pool.call(&primary.location, |client| {
-            client.send(|sender| sender.write_as_primary(encode(), primary.generation))?;
+            if has_updates(writes) {
+                client.send(|sender| {
+                    sender.update_as_primary(to_updates(writes, encode()), generation)
+                })?;
+                on_sent();
+                return client.receive(|receiver| receiver.update_as_primary(Vec::new(), 0));
+            }
+            client.send(|sender| sender.write_as_primary(encode(), generation))?;
             on_sent();
-            // This half of the call only reads the reply, so its arguments are placeholders.
             client.receive(|receiver| receiver.write_as_primary(Vec::new(), 0))
         });
         let reply = match result {
@@ -177,7 +187,7 @@ impl RemotePrimaries {
     fn convert_times(&self, primary: &NodeId, writes: &[WriteRequest]) -> Option<Vec<(i64, i64)>> {
         if self.clocks.is_needed(primary, Instant::now()) {
             // A call without writes does nothing except return the primary's clock.
-            self.call(primary, Vec::new, &|| ())?;
+            self.call(primary, &[], Vec::new, &|| ())?;
         }
         let now = Instant::now();
         let convert = |time| self.clocks.time(primary, time, now);

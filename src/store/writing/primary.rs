@@ -6,18 +6,27 @@
 //! 1. Lock the keys.
 //! 2. Answer the requests that must not be executed, such as retries whose result is known.
 //! 3. Take a write ticket for each key, which confirms that this node is the key's primary.
-//! 4. Read the latest entry of each key, check the conditions, assign versions and check for room.
-//! 5. Hand the writes to the coordinator, which replicates and commits them.
+//! 4. Read the latest entry of each key.
+//! 5. Check the conditions, and select the requests that can share a round of replication (`selection`).
+//! 6. Compute the new entries, assign versions and check for room (`preparation`).
+//! 7. Hand the writes to the coordinator, which replicates and commits them.
+//!
+//! The requests that were not selected take the same steps in a further pass.
 //!
 //! A key that cannot proceed does not hold up the other keys in its batch. Every reply starts out as
 //! [`WriteReply::Unfinished`], so a step can simply drop a request from the batch. The sender then retries
 //! the request with the same write id.
 
+mod batch;
+mod preparation;
+mod selection;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::refusal::{RefusalKind, StoreError};
+use self::batch::{LockedKey, TicketedKey, WriteBatch};
+use crate::refusal::RefusalKind;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;
@@ -26,50 +35,20 @@ use crate::store::lookup::Lookup;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replication::coordinator::Coordinator;
-use crate::store::replication::execution::{Appended, Execution};
-use crate::store::replication::key_writes::KeyWrites;
-use crate::store::request::{Condition, PendingWrite, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::replication::execution::Execution;
+use crate::store::request::{Condition, Executed, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
-use crate::store::storage::key_locks::KeyGuard;
-use crate::store::table::Usage;
 use crate::store::versions::Entry;
 use crate::sys::Instant;
 
 /// How long a batch waits in total for keys that other writes have locked.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
+/// How long after the start of a batch a further pass may begin. All replies wait for the last pass.
+const PASSES_TIMEOUT: Duration = Duration::from_millis(20);
+
 /// How long a batch waits for the latest entries of its keys, which may have to come from other nodes.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The requests that are executed together, and their replies.
-struct WriteBatch<'a> {
-    requests: &'a [WriteRequest],
-    /// One reply for each request, in the same order.
-    replies: Vec<WriteReply>,
-    /// The cluster time that is used for the batch's versions and conditions, in milliseconds since 1970.
-    now: i64,
-    /// The estimated size of the table in bytes, including the writes of this batch that are accepted so far.
-    used_bytes: Usage,
-}
-
-/// A locked key, and the requests for that key that are still to be executed.
-struct LockedKey<'a> {
-    key: Key<'a>,
-    /// The positions of the requests in the batch, in ascending order.
-    indexes: Vec<usize>,
-    lock: KeyGuard,
-}
-
-/// A locked key for which this node has a write ticket. The ticket must be released with
-/// [`View::return_ticket`], because a rebalance may be waiting for it.
-type TicketedKey<'a> = (LockedKey<'a>, WriteTicket);
-
-/// A request whose condition was not met, and whose result must reach all replicas before it is answered.
-struct UnmetCondition {
-    /// The position of the request in the batch.
-    index: usize,
-    outcome: WriteOutcome,
-}
 
 /// Executes writes as the primary of their keys. It is shared between threads.
 pub(crate) struct Primary {
@@ -107,10 +86,38 @@ impl Primary {
     /// the writes. A request may have been queued while this node was paused and declared down. Its sender has
     /// turned to another primary by then, so this node must not execute it after rejoining as a new process.
     pub fn write_as_primary(&self, primary: &NodeId, requests: &[WriteRequest]) -> Vec<WriteReply> {
-        let mut keys = self.lock_keys(requests);
+        let mut replies = vec![WriteReply::Unfinished; requests.len()];
+        let mut waiting: Vec<usize> = (0..requests.len()).collect();
+        let until = Instant::now() + PASSES_TIMEOUT;
+        // Without further passes, a touch of a busy counter would have to be retried until it happened to be
+        // the first request in a batch.
+        loop {
+            waiting = self.run_pass(primary, requests, waiting, &mut replies);
+            if waiting.is_empty() || Instant::now() >= until {
+                break;
+            }
+        }
+        for (request, reply) in requests.iter().zip(&mut replies) {
+            if let (Some(amount), WriteReply::Done(outcome)) = (request.amount(), &*reply) {
+                *reply = reply_to_increment(amount, self.dedup.with_number(request.id, *outcome));
+            }
+        }
+        replies
+    }
+
+    /// Runs one pass over the requests at the positions `waiting`. Returns the positions for the next pass.
+    fn run_pass(
+        &self,
+        primary: &NodeId,
+        requests: &[WriteRequest],
+        waiting: Vec<usize>,
+        replies: &mut [WriteReply],
+    ) -> Vec<usize> {
+        let mut keys = self.lock_keys(requests, waiting);
         let mut batch = WriteBatch {
             requests,
-            replies: vec![WriteReply::Unfinished; requests.len()],
+            replies,
+            deferred: Vec::new(),
             // The time is read before `begin_writes` confirms that this node is the primary. If it were read
             // later, a node that was paused and replaced in between could resume with versions that are
             // larger than the versions of its successor's writes.
@@ -120,16 +127,21 @@ impl Primary {
         self.deduplicate(&mut keys, &mut batch);
         let keys = self.begin_writes(primary, keys, &mut batch);
         let executions = self.prepare(keys, &mut batch);
-        self.coordinator.replicate(executions, &mut batch.replies);
-        batch.replies
+        self.coordinator.replicate(executions, batch.replies);
+        batch.deferred
     }
 
-    /// Groups the requests by key and locks the keys. Omits the requests that are already being executed, and
-    /// the keys that could not be locked in time.
-    fn lock_keys<'a>(&self, requests: &'a [WriteRequest]) -> Vec<LockedKey<'a>> {
+    /// Groups the waiting requests by key and locks the keys. Omits the requests that are already being
+    /// executed, and the keys that could not be locked in time.
+    fn lock_keys<'a>(
+        &self,
+        requests: &'a [WriteRequest],
+        waiting: Vec<usize>,
+    ) -> Vec<LockedKey<'a>> {
         // The map sorts the keys. All batches lock in that order, so two batches never wait for each other.
         let mut by_key: BTreeMap<Key<'_>, Vec<usize>> = BTreeMap::new();
-        for (index, request) in requests.iter().enumerate() {
+        for index in waiting {
+            let request = &requests[index];
             // An earlier attempt that is still running holds the key's lock. Waiting for that lock would
             // only delay the rest of the batch.
             if self.dedup.look_up(request) != WriteStatus::Running {
@@ -241,7 +253,7 @@ impl Primary {
         let has_deletion = ticketed
             .iter()
             .flat_map(|(locked, _)| &locked.indexes)
-            .any(|index| batch.requests[*index].value.is_none());
+            .any(|index| batch.requests[*index].is_deletion());
         if has_deletion {
             // A deletion must also find a value that only a legacy node holds. There is no need to copy that
             // value to the replicas, because it is about to be deleted.
@@ -301,251 +313,24 @@ impl Primary {
         }
         (readable, latest)
     }
+}
 
-    /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.
-    ///
-    /// Returns None if there is nothing to replicate, because every request was answered, refused or left for
-    /// a retry. In that case the ticket is released and the key is unlocked.
-    fn prepare_key(
-        &self,
-        mut locked: LockedKey<'_>,
-        ticket: WriteTicket,
-        mut before: Option<Entry>,
-        batch: &mut WriteBatch<'_>,
-    ) -> Option<Execution> {
-        let requests = batch.requests;
-        let unmet = self.select_requests(&mut locked, before.as_ref(), batch);
-        let now = self.view.clock_ms();
-        if let Some(unmet) = unmet
-            && let Some(entry) = &before
-        {
-            let request = &requests[unmet.index];
-            return self.prepare_unmet(locked, ticket, entry, request, unmet, now);
-        }
-
-        // Each write is marked as running in the result cache. This fails if a result has arrived since the
-        // deduplication step, or if a peer has asked about the write and may execute it.
-        for index in std::mem::take(&mut locked.indexes) {
-            if self
-                .dedup
-                .recent
-                .begin(requests[index].id, locked.key.point, now)
-            {
-                locked.indexes.push(index);
-            }
-        }
-        if locked.indexes.is_empty() {
-            self.view.return_ticket(ticket);
-            return None;
-        }
-
-        let selected = || locked.indexes.iter().map(|index| &requests[*index]);
-        // A node that has rejoined may hold a newer entry that reads cannot see until the rebalance ends. A
-        // plain deletion must remove that entry too. A condition is only checked against what reads can see.
-        if selected().all(|request| request.value.is_none() && request.condition.is_none()) {
-            before = self.storage.or_newer(locked.key, before);
-        }
-        let read_version = before.as_ref().map_or(0, |entry| entry.version);
-        let mut writes = self.assign_versions(&locked, ticket, before, batch);
-        // If a request has a condition, it is the only request that was selected.
-        if selected().any(|request| request.condition.is_some()) {
-            writes = writes.conditional();
-        }
-
-        // The result of a conditional write or a deletion is correct only if `before` is still the latest
-        // entry, and another coordinator can send a write to this node in spite of the key's lock.
-        if selected().any(WriteRequest::depends_on_value) {
-            // Once the version is published, the receiver rejects older writes from other coordinators.
-            locked.lock.set_version(writes.version());
-            // A write that arrived before that point is in the table. The requests are then left for a
-            // retry, which waits until that write is committed and reads the key again.
-            if self.storage.table.version(locked.key) > Some(read_version) {
-                self.coordinator.abandon(&writes);
-                self.view.return_ticket(writes.finish());
-                return None;
-            }
-        }
-
-        // No replica has seen the writes yet, so they can be refused without a rollback.
-        if let Err(error) = self.check_room(&writes, &mut batch.used_bytes) {
-            for index in locked.indexes {
-                batch.replies[index] = self.refuse(locked.key, &requests[index], error.clone());
-            }
-            // The writes already have sequence numbers. If those stayed pending, the replicas would never
-            // be told that any later write is committed.
-            self.view.return_ticket(writes.finish());
-            return None;
-        }
-        Some(Execution {
-            writes,
-            // The writes are rolled back together, so the earliest deadline applies to all of them.
-            deadline: selected().map(|request| request.deadline).min(),
-            indexes: locked.indexes,
-            lock: Some(locked.lock),
-            appended: Appended::default(),
-            replay_of: None,
-        })
+/// Returns the reply to an increment that has this result, whether it is new or cached.
+///
+/// A refused increment is cached like an unmet condition. It has a number only if the key had one.
+fn reply_to_increment(amount: i64, executed: Executed) -> WriteReply {
+    if !executed.outcome.is_unmet {
+        return match executed.sum() {
+            Ok(number) => WriteReply::Counted(executed.outcome, number),
+            Err(unknown) => WriteReply::Refused(unknown),
+        };
     }
-
-    /// Returns the execution that tells all replicas that the key's `entry` did not meet the condition of
-    /// `request`. Returns None if the result cache does not allow this node to execute the request.
-    fn prepare_unmet(
-        &self,
-        locked: LockedKey<'_>,
-        ticket: WriteTicket,
-        entry: &Entry,
-        request: &WriteRequest,
-        unmet: UnmetCondition,
-        now_ms: u64,
-    ) -> Option<Execution> {
-        let writes = KeyWrites::unmet(locked.key, ticket, entry.clone(), request.id, unmet.outcome);
-        if !self
-            .dedup
-            .recent
-            .begin(request.id, locked.key.point, now_ms)
-        {
-            self.view.return_ticket(writes.finish());
-            return None;
-        }
-        Some(Execution::for_unmet_condition(
-            writes,
-            unmet.index,
-            locked.lock,
-        ))
-    }
-
-    /// Creates a write for each selected request of a key. The writes get ascending versions that are larger
-    /// than every version of the key that this node knows.
-    fn assign_versions(
-        &self,
-        locked: &LockedKey<'_>,
-        ticket: WriteTicket,
-        mut before: Option<Entry>,
-        batch: &WriteBatch<'_>,
-    ) -> KeyWrites {
-        // An expired value counts as absent, so a deletion does not report it and a rollback does not restore it.
-        if let Some(entry) = &mut before
-            && entry.has_expired(batch.now)
-        {
-            entry.value = None;
-        }
-        // The table may hold a newer entry than the read returned, such as another coordinator's pending
-        // write. The new versions must exceed that entry too, or the table would ignore them.
-        let own_version = self.storage.table.version(locked.key).unwrap_or_default();
-        let mut version = before
-            .as_ref()
-            .map_or(0, |entry| entry.version)
-            .max(own_version);
-        // A conditional write or a deletion names the version that it replaces, so that the replicas treat
-        // any write in between as skipped. A plain put skips nothing, because a write that this node has
-        // missed can count as having happened just before the put.
-        let first = &batch.requests[locked.indexes[0]];
-        let replaces = first.depends_on_value().then_some(version);
-        let mut existed = before.as_ref().is_some_and(|entry| !entry.is_tombstone());
-
-        let mut writes = Vec::with_capacity(locked.indexes.len());
-        for index in &locked.indexes {
-            let request = &batch.requests[*index];
-            version = ticket.sequence().next_version(batch.now, version);
-            let outcome = WriteOutcome {
-                version,
-                existed,
-                ..WriteOutcome::default()
-            };
-            // The time to live becomes an absolute cluster time here, so all replicas store the same expiry.
-            let expires_at = request
-                .ttl()
-                .map(|ttl| self.view.node.time().saturating_add(ttl));
-            let value = request.value.clone().map(|value| value.until(expires_at));
-            existed = value.is_some();
-            writes.push(PendingWrite {
-                id: Some(request.id),
-                sequence: ticket.sequence().begin(),
-                entry: Entry { version, value },
-                replaces,
-                outcome,
-                must_keep: false,
-            });
-        }
-        KeyWrites::new(locked.key, ticket, before, writes)
-    }
-
-    /// Checks that this node has room for the writes, and that no other replica is known to have a full disk.
-    /// Adds the size of the writes to `used_bytes`.
-    fn check_room(&self, writes: &KeyWrites, used_bytes: &mut Usage) -> Result<(), StoreError> {
-        // Deletions are sent to a full disk anyway, because they are how users free space.
-        if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
-            let routing = self.view.routing();
-            self.coordinator.full_disks.check(writes.key(), &routing)?;
-        }
-        self.storage.check_room(used_bytes, writes.entries())
-    }
-
-    /// Records in the result cache that a write is refused, and returns the reply for it.
-    ///
-    /// Without the record, a delayed attempt of the same write could arrive later and take effect, although
-    /// the client was told that the write never would.
-    fn refuse(&self, key: Key<'_>, request: &WriteRequest, error: StoreError) -> WriteReply {
-        let outcome = WriteOutcome::UNDONE;
-        self.dedup
-            .recent
-            .record(request.id, key.point, outcome, self.view.clock_ms());
-        WriteReply::Refused(error)
-    }
-
-    /// Selects the requests for a key that this batch executes, and leaves only those in `locked.indexes`.
-    /// The selection is either a series of unconditional writes or a single conditional write.
-    ///
-    /// Requests that the cluster does not support are refused, and requests whose condition is not met by the
-    /// entry `before` are answered. If the replicas must learn of an unmet condition before the client does,
-    /// that request is returned instead, and nothing is selected. All other requests are left for a retry.
-    fn select_requests(
-        &self,
-        locked: &mut LockedKey<'_>,
-        before: Option<&Entry>,
-        batch: &mut WriteBatch<'_>,
-    ) -> Option<UnmetCondition> {
-        let (point, now) = (locked.key.point, self.view.clock_ms());
-        for index in std::mem::take(&mut locked.indexes) {
-            let request = &batch.requests[index];
-            if let Some(reason) = request.refusal_if_mixed()
-                && self.view.node.has_legacy()
-            {
-                let error = RefusalKind::Unsupported.because(reason);
-                batch.replies[index] = self.refuse(locked.key, request, error);
-                continue;
-            }
-            let Some(condition) = request.condition else {
-                locked.indexes.push(index);
-                continue;
-            };
-            // The writes selected so far replace `before`, but they may still be rolled back. The condition
-            // can only be checked once their outcome is known, so this request waits for its retry.
-            if !locked.indexes.is_empty() {
-                break;
-            }
-            let Some(unmet) = condition.unmet(before, batch.now) else {
-                // The condition is met. The write runs alone, because it is rolled back if another node
-                // writes the key, and any write that was grouped with it would be rolled back too.
-                locked.indexes.push(index);
-                break;
-            };
-            // "The key has no value" is the only condition that can become true later. An earlier attempt
-            // that is delayed at another node could then succeed after the client was told that the write
-            // had failed. To prevent that, all replicas must cache the result first.
-            if request.is_retry && condition == Condition::Version(0) {
-                return Some(UnmetCondition {
-                    index,
-                    outcome: unmet,
-                });
-            }
-            // The result is cached although nothing is written, so that a duplicate of this attempt gets the
-            // same answer. If `begin` fails, another node may execute the write, and the sender must retry.
-            if self.dedup.recent.begin(request.id, point, now) {
-                self.dedup.recent.record(request.id, point, unmet, now);
-                batch.replies[index] = WriteReply::Done(unmet);
-            }
-        }
-        None
-    }
+    WriteReply::Refused(match executed.number {
+        Some(number) => RefusalKind::Overflow.because(format!(
+            "cannot add {amount} to {number}: the result would not fit into a signed 64-bit number"
+        )),
+        None => RefusalKind::NotANumber.because(
+            "cannot increment the key: its value is not a signed 64-bit decimal number, such as 42 or -7",
+        ),
+    })
 }

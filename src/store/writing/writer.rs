@@ -5,7 +5,8 @@
 //! attempt are queued for the *retrier*, a thread that runs only while such writes exist.
 //!
 //! All attempts of a write carry the same id, so that the write is executed at most once. If the deadline
-//! passes without a result, the client is told that the outcome is unknown.
+//! passes without a result, the client is told that the outcome is unknown. An update that is rolled back has
+//! had no effect and has no condition to check again, so it is restarted under a new id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,16 +22,19 @@ use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError
 use crate::rpc::batcher::OnReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::features::Feature;
 use crate::store::limits::{MAX_VALUE, StoreLimits};
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
-use crate::store::request::{Condition, SentTo, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::request::{
+    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+};
 use crate::store::types::{CALL_TIMEOUT, Mutation};
 use crate::store::versions::Value;
 use crate::sys::{Instant, Mutex, mpsc, thread};
 
 /// The result of a write, as its caller receives it.
-pub(crate) type Written = Result<WriteOutcome, StoreError>;
+pub(crate) type Written = Result<Executed, StoreError>;
 
 /// The callback that receives the result of a write. It may run on any thread and must not block.
 type OnDone = Box<dyn FnOnce(Written) + Send>;
@@ -96,6 +100,14 @@ impl Writer {
         WriteRequest::new(mutation, self.ids.next(), CALL_TIMEOUT)
     }
 
+    /// Creates the request for a client's write that has these terms.
+    pub fn request_with(&self, mutation: Mutation, terms: Terms) -> WriteRequest {
+        WriteRequest {
+            may_restart: terms.update.is_some(),
+            ..self.request(mutation).with(terms)
+        }
+    }
+
     /// Writes `value` to `key`, or deletes the key if `value` is None. With `if_version`, the write takes
     /// effect only if the key has that version. Blocks until the write has a result.
     pub fn write(
@@ -103,13 +115,17 @@ impl Writer {
         key: &[u8],
         value: Option<&[u8]>,
         if_version: Option<i64>,
-    ) -> Written {
+    ) -> Result<WriteOutcome, StoreError> {
+        Ok(self.execute(key, value, Terms::write(if_version))?.outcome)
+    }
+
+    /// Executes one write of any kind, and blocks until it has a result.
+    pub fn execute(self: &Arc<Self>, key: &[u8], value: Option<&[u8]>, terms: Terms) -> Written {
         // The sizes are checked here as well, so that an oversized key or value is not copied first.
         let length = value.map_or(0, <[u8]>::len);
         self.limits.check_sizes(key.len(), length)?;
         let value = value.map(|value| Value::of(key, value));
-        let mut request = self.request((key.to_vec(), value));
-        request.condition = if_version.map(Condition::Version);
+        let request = self.request_with((key.to_vec(), value), terms);
         let mut results = self.write_requests(vec![request])?;
         results.swap_remove(0)
     }
@@ -175,6 +191,22 @@ impl Writer {
         self.send(vec![write], SendMode::MayBlock);
     }
 
+    /// Makes one attempt at writes that were sent to `primary`, a process at this node's address, in the same
+    /// batches as the writes of this node's own clients. Blocks for two batches at most.
+    pub fn attempt_in_batch(
+        &self,
+        primary: &NodeId,
+        mut requests: Vec<WriteRequest>,
+    ) -> Vec<WriteReply> {
+        for request in &mut requests {
+            request.sent_to = SentTo::Primary(primary.clone());
+        }
+        let replies = self.forwarder.send(requests).into_iter();
+        replies
+            .map(|reply| reply.unwrap_or(WriteReply::Unfinished))
+            .collect()
+    }
+
     /// Checks that this node can accept the writes of one call.
     ///
     /// # Errors
@@ -211,12 +243,28 @@ impl Writer {
                 self.retry_later((request, on_done));
                 continue;
             };
+            // An older primary would fail the whole batch, and would then be taken for a process that has
+            // exited. A newer primary checks the other members itself.
+            if request.update.is_some() && !routing.supports(primary, Feature::Updates) {
+                match self.view.require(Feature::Updates) {
+                    Ok(()) => self.retry_later((request, on_done)),
+                    Err(refusal) => {
+                        request.is_retry |= request.sent_to != SentTo::Nobody;
+                        on_done(Err(request.unsupported(refusal)));
+                    }
+                }
+                continue;
+            }
             let attempt = request.attempt(SentTo::Primary(primary.clone()));
             let writer = self.clone();
             let on_reply: OnReply<WriteReply> = Box::new(move |reply| {
                 // Without a reply, the write may already have run. Retrying is still safe, because the
                 // primary recognizes the write's id.
                 match reply.and_then(WriteReply::into_result) {
+                    Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
+                        request.restart(writer.ids.next());
+                        writer.retry_later((request, on_done));
+                    }
                     Some(result) => on_done(result),
                     None => writer.retry_later((request, on_done)),
                 }

@@ -100,6 +100,44 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def increment(self, key, amount, ttl):
+        """
+        Adds `amount` to a counter, and returns the new number. If this creates the key, it expires after
+        `ttl` milliseconds, or never if `ttl` is 0. `UpdateKind` describes this method and the next two.
+
+        Each call is a separate write. To retry safely after a broken connection, or to add a condition to
+        one of the next two methods, use `update_many`.
+
+        Parameters:
+         - key
+         - amount
+         - ttl
+
+        """
+        pass
+
+    def touch(self, key, ttl):
+        """
+        Makes a value expire after `ttl` milliseconds, or never if `ttl` is 0. Returns false if there is none.
+
+        Parameters:
+         - key
+         - ttl
+
+        """
+        pass
+
+    def write_keeping_ttl(self, key, value):
+        """
+        Writes a value that keeps the key's expiry, and returns its version.
+
+        Parameters:
+         - key
+         - value
+
+        """
+        pass
+
     def write_many(self, writes):
         """
         Writes or deletes several keys, and returns one result for each write. The call is not atomic:
@@ -107,6 +145,16 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
         Parameters:
          - writes
+
+        """
+        pass
+
+    def update_many(self, updates):
+        """
+        Works like `write_many`, but also takes increments, touches and writes that keep the expiry.
+
+        Parameters:
+         - updates
 
         """
         pass
@@ -170,6 +218,17 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
         Parameters:
          - writes
+         - generation
+
+        """
+        pass
+
+    def update_as_primary(self, updates, generation):
+        """
+        Works like `write_as_primary`, but takes updates.
+
+        Parameters:
+         - updates
          - generation
 
         """
@@ -550,6 +609,126 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "unset_if failed: unknown result")
 
+    def increment(self, key, amount, ttl):
+        """
+        Adds `amount` to a counter, and returns the new number. If this creates the key, it expires after
+        `ttl` milliseconds, or never if `ttl` is 0. `UpdateKind` describes this method and the next two.
+
+        Each call is a separate write. To retry safely after a broken connection, or to add a condition to
+        one of the next two methods, use `update_many`.
+
+        Parameters:
+         - key
+         - amount
+         - ttl
+
+        """
+        self.send_increment(key, amount, ttl)
+        return self.recv_increment()
+
+    def send_increment(self, key, amount, ttl):
+        self._oprot.writeMessageBegin('increment', TMessageType.CALL, self._seqid)
+        args = increment_args()
+        args.key = key
+        args.amount = amount
+        args.ttl = ttl
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_increment(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = increment_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "increment failed: unknown result")
+
+    def touch(self, key, ttl):
+        """
+        Makes a value expire after `ttl` milliseconds, or never if `ttl` is 0. Returns false if there is none.
+
+        Parameters:
+         - key
+         - ttl
+
+        """
+        self.send_touch(key, ttl)
+        return self.recv_touch()
+
+    def send_touch(self, key, ttl):
+        self._oprot.writeMessageBegin('touch', TMessageType.CALL, self._seqid)
+        args = touch_args()
+        args.key = key
+        args.ttl = ttl
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_touch(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = touch_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "touch failed: unknown result")
+
+    def write_keeping_ttl(self, key, value):
+        """
+        Writes a value that keeps the key's expiry, and returns its version.
+
+        Parameters:
+         - key
+         - value
+
+        """
+        self.send_write_keeping_ttl(key, value)
+        return self.recv_write_keeping_ttl()
+
+    def send_write_keeping_ttl(self, key, value):
+        self._oprot.writeMessageBegin('write_keeping_ttl', TMessageType.CALL, self._seqid)
+        args = write_keeping_ttl_args()
+        args.key = key
+        args.value = value
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_write_keeping_ttl(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = write_keeping_ttl_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "write_keeping_ttl failed: unknown result")
+
     def write_many(self, writes):
         """
         Writes or deletes several keys, and returns one result for each write. The call is not atomic:
@@ -586,6 +765,42 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "write_many failed: unknown result")
+
+    def update_many(self, updates):
+        """
+        Works like `write_many`, but also takes increments, touches and writes that keep the expiry.
+
+        Parameters:
+         - updates
+
+        """
+        self.send_update_many(updates)
+        return self.recv_update_many()
+
+    def send_update_many(self, updates):
+        self._oprot.writeMessageBegin('update_many', TMessageType.CALL, self._seqid)
+        args = update_many_args()
+        args.updates = updates
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_update_many(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = update_many_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "update_many failed: unknown result")
 
     def fetch_many(self, keys):
         """
@@ -785,6 +1000,44 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "write_as_primary failed: unknown result")
+
+    def update_as_primary(self, updates, generation):
+        """
+        Works like `write_as_primary`, but takes updates.
+
+        Parameters:
+         - updates
+         - generation
+
+        """
+        self.send_update_as_primary(updates, generation)
+        return self.recv_update_as_primary()
+
+    def send_update_as_primary(self, updates, generation):
+        self._oprot.writeMessageBegin('update_as_primary', TMessageType.CALL, self._seqid)
+        args = update_as_primary_args()
+        args.updates = updates
+        args.generation = generation
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_update_as_primary(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = update_as_primary_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "update_as_primary failed: unknown result")
 
     def stats(self, count_primary):
         """
@@ -1209,12 +1462,17 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["unset"] = Processor.process_unset
         self._processMap["write_if"] = Processor.process_write_if
         self._processMap["unset_if"] = Processor.process_unset_if
+        self._processMap["increment"] = Processor.process_increment
+        self._processMap["touch"] = Processor.process_touch
+        self._processMap["write_keeping_ttl"] = Processor.process_write_keeping_ttl
         self._processMap["write_many"] = Processor.process_write_many
+        self._processMap["update_many"] = Processor.process_update_many
         self._processMap["fetch_many"] = Processor.process_fetch_many
         self._processMap["list_keys"] = Processor.process_list_keys
         self._processMap["topology"] = Processor.process_topology
         self._processMap["scan"] = Processor.process_scan
         self._processMap["write_as_primary"] = Processor.process_write_as_primary
+        self._processMap["update_as_primary"] = Processor.process_update_as_primary
         self._processMap["stats"] = Processor.process_stats
         self._processMap["held_copy"] = Processor.process_held_copy
         self._processMap["replicate"] = Processor.process_replicate
@@ -1412,6 +1670,84 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         oprot.writeMessageEnd()
         oprot.trans.flush()
 
+    def process_increment(self, seqid, iprot, oprot):
+        args = increment_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = increment_result()
+        try:
+            result.success = self._handler.increment(args.key, args.amount, args.ttl)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("increment", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_touch(self, seqid, iprot, oprot):
+        args = touch_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = touch_result()
+        try:
+            result.success = self._handler.touch(args.key, args.ttl)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("touch", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_write_keeping_ttl(self, seqid, iprot, oprot):
+        args = write_keeping_ttl_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = write_keeping_ttl_result()
+        try:
+            result.success = self._handler.write_keeping_ttl(args.key, args.value)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("write_keeping_ttl", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
     def process_write_many(self, seqid, iprot, oprot):
         args = write_many_args()
         args.read(iprot)
@@ -1434,6 +1770,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("write_many", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_update_many(self, seqid, iprot, oprot):
+        args = update_many_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = update_many_result()
+        try:
+            result.success = self._handler.update_many(args.updates)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("update_many", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -1564,6 +1926,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("write_as_primary", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_update_as_primary(self, seqid, iprot, oprot):
+        args = update_as_primary_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = update_as_primary_result()
+        try:
+            result.success = self._handler.update_as_primary(args.updates, args.generation)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("update_as_primary", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -2155,6 +2543,157 @@ unset_if_result.thrift_spec = (
 )
 
 
+class increment_args(TBase):
+    """
+    Attributes:
+     - key
+     - amount
+     - ttl
+
+    """
+
+    __slots__ = (
+        'key',
+        'amount',
+        'ttl',
+    )
+
+
+    def __init__(self, key=None, amount=None, ttl=None,):
+        self.key = key
+        self.amount = amount
+        self.ttl = ttl
+all_structs.append(increment_args)
+increment_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'amount', None, None, ),  # 2
+    (3, TType.I64, 'ttl', None, None, ),  # 3
+)
+
+
+class increment_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(increment_result)
+increment_result.thrift_spec = (
+    (0, TType.I64, 'success', None, None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class touch_args(TBase):
+    """
+    Attributes:
+     - key
+     - ttl
+
+    """
+
+    __slots__ = (
+        'key',
+        'ttl',
+    )
+
+
+    def __init__(self, key=None, ttl=None,):
+        self.key = key
+        self.ttl = ttl
+all_structs.append(touch_args)
+touch_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'ttl', None, None, ),  # 2
+)
+
+
+class touch_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(touch_result)
+touch_result.thrift_spec = (
+    (0, TType.BOOL, 'success', None, None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class write_keeping_ttl_args(TBase):
+    """
+    Attributes:
+     - key
+     - value
+
+    """
+
+    __slots__ = (
+        'key',
+        'value',
+    )
+
+
+    def __init__(self, key=None, value=None,):
+        self.key = key
+        self.value = value
+all_structs.append(write_keeping_ttl_args)
+write_keeping_ttl_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'value', 'BINARY', None, ),  # 2
+)
+
+
+class write_keeping_ttl_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(write_keeping_ttl_result)
+write_keeping_ttl_result.thrift_spec = (
+    (0, TType.I64, 'success', None, None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
 class write_many_args(TBase):
     """
     Attributes:
@@ -2195,6 +2734,51 @@ class write_many_result(TBase):
         self.refused = refused
 all_structs.append(write_many_result)
 write_many_result.thrift_spec = (
+    (0, TType.LIST, 'success', (TType.STRUCT, [WriteResult, None], False), None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class update_many_args(TBase):
+    """
+    Attributes:
+     - updates
+
+    """
+
+    __slots__ = (
+        'updates',
+    )
+
+
+    def __init__(self, updates=None,):
+        self.updates = updates
+all_structs.append(update_many_args)
+update_many_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'updates', (TType.STRUCT, [Update, None], False), None, ),  # 1
+)
+
+
+class update_many_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(update_many_result)
+update_many_result.thrift_spec = (
     (0, TType.LIST, 'success', (TType.STRUCT, [WriteResult, None], False), None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
@@ -2433,6 +3017,55 @@ class write_as_primary_result(TBase):
         self.refused = refused
 all_structs.append(write_as_primary_result)
 write_as_primary_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [PrimaryReply, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class update_as_primary_args(TBase):
+    """
+    Attributes:
+     - updates
+     - generation
+
+    """
+
+    __slots__ = (
+        'updates',
+        'generation',
+    )
+
+
+    def __init__(self, updates=None, generation=None,):
+        self.updates = updates
+        self.generation = generation
+all_structs.append(update_as_primary_args)
+update_as_primary_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'updates', (TType.STRUCT, [Update, None], False), None, ),  # 1
+    (2, TType.I64, 'generation', None, None, ),  # 2
+)
+
+
+class update_as_primary_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(update_as_primary_result)
+update_as_primary_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [PrimaryReply, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )

@@ -35,6 +35,8 @@ class RefusalKind(TBase):
     UNSUPPORTED = 5
     INVALID = 6
     ABORTED = 7
+    NOT_A_NUMBER = 8
+    OVERFLOW = 9
 
     _VALUES_TO_NAMES = {
         1: "OUTCOME_UNKNOWN",
@@ -44,6 +46,8 @@ class RefusalKind(TBase):
         5: "UNSUPPORTED",
         6: "INVALID",
         7: "ABORTED",
+        8: "NOT_A_NUMBER",
+        9: "OVERFLOW",
     }
 
     _NAMES_TO_VALUES = {
@@ -54,6 +58,33 @@ class RefusalKind(TBase):
         "UNSUPPORTED": 5,
         "INVALID": 6,
         "ABORTED": 7,
+        "NOT_A_NUMBER": 8,
+        "OVERFLOW": 9,
+    }
+
+
+class UpdateKind(TBase):
+    """
+    How the primary derives a key's new entry from its current entry. Each kind assigns a new version.
+
+    """
+    PLAIN = 1
+    INCREMENT = 2
+    TOUCH = 3
+    KEEP_TTL = 4
+
+    _VALUES_TO_NAMES = {
+        1: "PLAIN",
+        2: "INCREMENT",
+        3: "TOUCH",
+        4: "KEEP_TTL",
+    }
+
+    _NAMES_TO_VALUES = {
+        "PLAIN": 1,
+        "INCREMENT": 2,
+        "TOUCH": 3,
+        "KEEP_TTL": 4,
     }
 
 
@@ -211,6 +242,32 @@ class Write(TBase):
         self.ttl = ttl
 
 
+class Update(TBase):
+    """
+    A write that may depend on the key's current entry. Updates have methods of their own, so that an older
+    node cannot mistake one for a plain write or a deletion. All kinds but PLAIN are refused as UNSUPPORTED
+    while the cluster has legacy nodes or nodes with a feature level below 1.
+
+    Attributes:
+     - kind
+     - write
+     - amount: The number that an INCREMENT adds, which may be negative.
+
+    """
+
+    __slots__ = (
+        'kind',
+        'write',
+        'amount',
+    )
+
+
+    def __init__(self, kind=None, write=None, amount=None,):
+        self.kind = kind
+        self.write = write
+        self.amount = amount
+
+
 class WriteResult(TBase):
     """
     The result of one write. Check `refused` first, then `differs`.
@@ -224,6 +281,7 @@ class WriteResult(TBase):
      - differs: True if nothing was written because the condition was not met. `version` is then the key's
     current version (0 if it has no value), and `existed` says whether it has a value.
      - refusal_kind: The kind of the refusal, if `refused` is present.
+     - number: For an increment, the key's number directly after it. A retry returns the same number.
 
     """
 
@@ -233,15 +291,17 @@ class WriteResult(TBase):
         'refused',
         'differs',
         'refusal_kind',
+        'number',
     )
 
 
-    def __init__(self, version=None, existed=None, refused=None, differs=None, refusal_kind=None,):
+    def __init__(self, version=None, existed=None, refused=None, differs=None, refusal_kind=None, number=None,):
         self.version = version
         self.existed = existed
         self.refused = refused
         self.differs = differs
         self.refusal_kind = refusal_kind
+        self.number = number
 
 
 class ListedKey(TBase):
@@ -331,6 +391,8 @@ class Topology(TBase):
      - read_members: During a rebalance, the members of the earlier placement that still serves reads. Send a read
     to the key's primary among them. The list is empty if reads use the current placement.
      - network: The service type, followed by a slash and the cluster's id if it has one.
+     - feature_level: The lowest feature level among the members (see `RebalanceStatus.feature_level`). It is 0 if it
+    is absent, and while the ring has legacy nodes.
 
     """
 
@@ -339,14 +401,16 @@ class Topology(TBase):
         'has_legacy',
         'read_members',
         'network',
+        'feature_level',
     )
 
 
-    def __init__(self, members=None, has_legacy=None, read_members=None, network=None,):
+    def __init__(self, members=None, has_legacy=None, read_members=None, network=None, feature_level=None,):
         self.members = members
         self.has_legacy = has_legacy
         self.read_members = read_members
         self.network = network
+        self.feature_level = feature_level
 
 
 class PrimaryReply(TBase):
@@ -609,6 +673,27 @@ class HeldCopy(TBase):
         self.is_finished = is_finished
 
 
+class Sum(TBase):
+    """
+    An increment, and the key's number directly after it.
+
+    Attributes:
+     - id
+     - number
+
+    """
+
+    __slots__ = (
+        'id',
+        'number',
+    )
+
+
+    def __init__(self, id=None, number=None,):
+        self.id = id
+        self.number = number
+
+
 class Copy(TBase):
     """
     A write that a primary sends to another replica of its key.
@@ -627,6 +712,8 @@ class Copy(TBase):
      - expires_at: When the value expires, as in `ReadResult`.
      - replaces: The version on which the write depends. Any pending write of another primary with a version
     between `replaces` and `version` was skipped, and never took effect.
+     - sums: The increments that this write combines, in order. The last one has the id `id`. They share the
+    version and the result, and take effect together or not at all.
 
     """
 
@@ -642,10 +729,11 @@ class Copy(TBase):
         'differs',
         'expires_at',
         'replaces',
+        'sums',
     )
 
 
-    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None,):
+    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None, sums=None,):
         self.key = key
         self.value = value
         self.version = version
@@ -657,6 +745,7 @@ class Copy(TBase):
         self.differs = differs
         self.expires_at = expires_at
         self.replaces = replaces
+        self.sums = sums
 
 
 class Rejection(TBase):
@@ -762,6 +851,7 @@ class RebalanceStatus(TBase):
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
     an older node could mistake such a state for the newest one.
+     - feature_level: Says which operations the sender supports. Level 1 adds updates. It is 0 if it is absent.
 
     """
 
@@ -781,10 +871,11 @@ class RebalanceStatus(TBase):
         'saved',
         'is_forced',
         'saved_in_join',
+        'feature_level',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -800,6 +891,7 @@ class RebalanceStatus(TBase):
         self.saved = saved
         self.is_forced = is_forced
         self.saved_in_join = saved_in_join
+        self.feature_level = feature_level
 
 
 class PlacementHistory(TBase):
@@ -990,6 +1082,7 @@ class RecentWrite(TBase):
      - is_undone: True if the write was rolled back.
      - is_from_disk: True if the source read this result from disk while the cluster restarts. The write has taken
     effect only if its key still has this version once the puller has copied all keys.
+     - number: For an increment, the key's number directly after it.
 
     """
 
@@ -1001,10 +1094,11 @@ class RecentWrite(TBase):
         'differs',
         'is_undone',
         'is_from_disk',
+        'number',
     )
 
 
-    def __init__(self, id=None, point=None, version=None, existed=None, differs=None, is_undone=None, is_from_disk=None,):
+    def __init__(self, id=None, point=None, version=None, existed=None, differs=None, is_undone=None, is_from_disk=None, number=None,):
         self.id = id
         self.point = point
         self.version = version
@@ -1012,6 +1106,7 @@ class RecentWrite(TBase):
         self.differs = differs
         self.is_undone = is_undone
         self.is_from_disk = is_from_disk
+        self.number = number
 
 
 class RecentWrites(TBase):
@@ -1313,6 +1408,13 @@ Write.thrift_spec = (
     (7, TType.I64, 'if_version', None, None, ),  # 7
     (8, TType.I64, 'ttl', None, None, ),  # 8
 )
+all_structs.append(Update)
+Update.thrift_spec = (
+    None,  # 0
+    (1, TType.I32, 'kind', None, None, ),  # 1
+    (2, TType.STRUCT, 'write', [Write, None], None, ),  # 2
+    (3, TType.I64, 'amount', None, None, ),  # 3
+)
 all_structs.append(WriteResult)
 WriteResult.thrift_spec = (
     None,  # 0
@@ -1321,6 +1423,7 @@ WriteResult.thrift_spec = (
     (3, TType.STRING, 'refused', 'UTF8', None, ),  # 3
     (4, TType.BOOL, 'differs', None, None, ),  # 4
     (5, TType.I32, 'refusal_kind', None, None, ),  # 5
+    (6, TType.I64, 'number', None, None, ),  # 6
 )
 all_structs.append(ListedKey)
 ListedKey.thrift_spec = (
@@ -1351,6 +1454,7 @@ Topology.thrift_spec = (
     (2, TType.BOOL, 'has_legacy', None, None, ),  # 2
     (3, TType.LIST, 'read_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 3
     (4, TType.STRING, 'network', 'UTF8', None, ),  # 4
+    (5, TType.I32, 'feature_level', None, None, ),  # 5
 )
 all_structs.append(PrimaryReply)
 PrimaryReply.thrift_spec = (
@@ -1443,6 +1547,12 @@ HeldCopy.thrift_spec = (
     (2, TType.I64, 'bytes', None, None, ),  # 2
     (3, TType.BOOL, 'is_finished', None, None, ),  # 3
 )
+all_structs.append(Sum)
+Sum.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'id', [WriteId, None], None, ),  # 1
+    (2, TType.I64, 'number', None, None, ),  # 2
+)
 all_structs.append(Copy)
 Copy.thrift_spec = (
     None,  # 0
@@ -1457,6 +1567,7 @@ Copy.thrift_spec = (
     (9, TType.BOOL, 'differs', None, None, ),  # 9
     (10, TType.I64, 'expires_at', None, None, ),  # 10
     (11, TType.I64, 'replaces', None, None, ),  # 11
+    (12, TType.LIST, 'sums', (TType.STRUCT, [Sum, None], False), None, ),  # 12
 )
 all_structs.append(Rejection)
 Rejection.thrift_spec = (
@@ -1500,6 +1611,7 @@ RebalanceStatus.thrift_spec = (
     (13, TType.STRUCT, 'saved', [Saved, None], None, ),  # 13
     (14, TType.BOOL, 'is_forced', None, None, ),  # 14
     (15, TType.STRUCT, 'saved_in_join', [Saved, None], None, ),  # 15
+    (16, TType.I32, 'feature_level', None, None, ),  # 16
 )
 all_structs.append(PlacementHistory)
 PlacementHistory.thrift_spec = (
@@ -1563,6 +1675,7 @@ RecentWrite.thrift_spec = (
     (5, TType.BOOL, 'differs', None, None, ),  # 5
     (6, TType.BOOL, 'is_undone', None, None, ),  # 6
     (7, TType.BOOL, 'is_from_disk', None, None, ),  # 7
+    (8, TType.I64, 'number', None, None, ),  # 8
 )
 all_structs.append(RecentWrites)
 RecentWrites.thrift_spec = (

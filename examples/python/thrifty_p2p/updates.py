@@ -1,0 +1,40 @@
+"""Executes updates: increments, touches, and writes that keep the expiry."""
+
+from __future__ import annotations
+
+import time
+
+from thrift.Thrift import TApplicationException
+
+from .connection import Connection, is_unknown_method, now
+from .errors import RefusalKind, Refused
+from .gen.diststore import ttypes
+from .router import Router
+
+RESTART_PAUSES = (0.01, 0.04, 0.16, 0.64)  # seconds before an update that was rolled back is started again
+UNSUPPORTED = (
+    "increments, touches and writes that keep the expiry are not supported while the cluster has legacy "
+    "nodes or nodes of an older release; upgrade all nodes first"
+)
+
+
+def execute(router: Router, update: ttypes.Update, deadline: float) -> ttypes.WriteResult:
+    """Executes an update. If a failover rolls it back, it has had no effect and is started again."""
+
+    def send(node: Connection, _: list[ttypes.Write]) -> list[ttypes.WriteResult]:
+        try:
+            return list(node.stub.update_many([update]))
+        except TApplicationException as e:
+            if is_unknown_method(e):
+                raise ttypes.Refused(UNSUPPORTED, ttypes.RefusalKind.UNSUPPORTED) from None
+            raise
+
+    for pause in RESTART_PAUSES:
+        try:
+            return router.write([update.write], send)[0]
+        except Refused as e:
+            if e.kind is not RefusalKind.ABORTED or now() >= deadline:
+                raise
+        time.sleep(pause)
+        update.write.id = None
+    return router.write([update.write], send)[0]

@@ -1,0 +1,44 @@
+//! `Feature`: the operations that work only if every member of the cluster supports them.
+//!
+//! A release that adds such an operation raises its *feature level*. Each node reports its level in the status
+//! that it sends to its peers, and tells clients the lowest level of the cluster in its topology. A node asks
+//! `View::require` before it executes such an operation, and a client asks `RingClient::require`.
+//!
+//! An older node can join at any time, so the check alone must not be what keeps data safe. The messages of a
+//! feature must be such that an older node refuses them, or can safely ignore what it does not know.
+
+use crate::refusal::{RefusalKind, StoreError};
+
+/// The feature level of this release. Nodes that report no level, and legacy nodes, have level 0.
+pub const FEATURE_LEVEL: i32 = 1;
+
+/// A group of operations that older nodes do not support.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Increments, touches and writes that keep the expiry.
+    Updates,
+}
+
+impl Feature {
+    /// Returns true if a node with this feature level supports the feature.
+    pub fn is_in(self, level: i32) -> bool {
+        match self {
+            Feature::Updates => level >= 1,
+        }
+    }
+
+    /// Returns the refusal of the feature's operations. `obstacle` completes the words "not supported while".
+    pub fn refusal(self, obstacle: &str) -> StoreError {
+        let operations = match self {
+            Feature::Updates => "increments, touches and writes that keep the expiry",
+        };
+        RefusalKind::Unsupported.because(format!(
+            "{operations} are not supported while {obstacle}; upgrade all nodes first"
+        ))
+    }
+
+    /// Returns the refusal for a client, which does not know which member lacks the feature.
+    pub fn refusal_by_cluster(self) -> StoreError {
+        self.refusal("the cluster has legacy nodes or nodes of an older release")
+    }
+}

@@ -1,0 +1,32 @@
+//! The state that the steps of the primary pass on to each other.
+
+use crate::store::placement::Key;
+use crate::store::rebalance::WriteTicket;
+use crate::store::request::{WriteReply, WriteRequest};
+use crate::store::storage::key_locks::KeyGuard;
+use crate::store::table::Usage;
+
+/// The requests that are executed together, and their replies.
+pub(super) struct WriteBatch<'a> {
+    pub requests: &'a [WriteRequest],
+    /// One reply for each request, in the same order.
+    pub replies: &'a mut [WriteReply],
+    /// The positions of the requests that wait for the next pass, because other writes of their keys came first.
+    pub deferred: Vec<usize>,
+    /// The cluster time that is used for the batch's versions and conditions, in milliseconds since 1970.
+    pub now: i64,
+    /// The estimated size of the table in bytes, including the writes of this batch that are accepted so far.
+    pub used_bytes: Usage,
+}
+
+/// A locked key, and the requests for that key that are still to be executed.
+pub(super) struct LockedKey<'a> {
+    pub key: Key<'a>,
+    /// The positions of the requests in the batch, in ascending order.
+    pub indexes: Vec<usize>,
+    pub lock: KeyGuard,
+}
+
+/// A locked key for which this node has a write ticket. The ticket must be released with
+/// `View::return_ticket`, because a rebalance may be waiting for it.
+pub(super) type TicketedKey<'a> = (LockedKey<'a>, WriteTicket);

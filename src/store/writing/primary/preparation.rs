@@ -1,0 +1,198 @@
+//! Turns the selected requests of one key into writes with versions, ready for replication.
+
+use super::Primary;
+use super::batch::{LockedKey, WriteBatch};
+use super::selection::{Selection, Unmet};
+use crate::refusal::StoreError;
+use crate::store::rebalance::WriteTicket;
+use crate::store::replication::execution::{Appended, Execution};
+use crate::store::replication::key_writes::KeyWrites;
+use crate::store::request::{PendingWrite, Sum, WriteOutcome, WriteRequest};
+use crate::store::table::Usage;
+use crate::store::versions::{Entry, Value};
+
+impl Primary {
+    /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.
+    ///
+    /// Returns None if there is nothing to replicate, because every request was answered, refused or left for
+    /// a retry. In that case the ticket is released and the key is unlocked.
+    pub(super) fn prepare_key(
+        &self,
+        mut locked: LockedKey<'_>,
+        ticket: WriteTicket,
+        mut before: Option<Entry>,
+        batch: &mut WriteBatch<'_>,
+    ) -> Option<Execution> {
+        let requests = batch.requests;
+        let sums = match self.select_requests(&mut locked, before.as_ref(), batch) {
+            Selection::Writes(sums) => sums,
+            Selection::Unmet(index, unmet) => {
+                // Only an existing entry can fail a check that may succeed later.
+                let entry = before.unwrap_or_default();
+                return Some(prepare_unmet(locked, ticket, entry, index, unmet));
+            }
+        };
+        if locked.indexes.is_empty() {
+            self.view.return_ticket(ticket);
+            return None;
+        }
+
+        let selected = || locked.indexes.iter().map(|index| &requests[*index]);
+        // A node that has rejoined may hold a newer entry that reads cannot see until the rebalance ends. A
+        // plain deletion must remove that entry too. A condition is only checked against what reads can see.
+        if selected().all(|request| request.is_deletion() && request.is_plain()) {
+            before = self.storage.or_newer(locked.key, before);
+        }
+        let read_version = before.as_ref().map_or(0, |entry| entry.version);
+        let mut writes = self.assign_versions(&locked, ticket, before, sums, batch);
+        // A request that is not plain was selected alone, or with other increments that form a single write.
+        if !selected().all(WriteRequest::is_plain) {
+            writes = writes.conditional();
+        }
+
+        // A conditional write, an update or a deletion is correct only if `before` is still the latest
+        // entry, and another coordinator can send a write to this node in spite of the key's lock.
+        if selected().any(WriteRequest::depends_on_value) {
+            // Once the version is published, the receiver rejects older writes from other coordinators.
+            locked.lock.set_version(writes.version());
+            // A write that arrived before that point is in the table. The requests are then left for a
+            // retry, which waits until that write is committed and reads the key again.
+            if self.storage.table.version(locked.key) > Some(read_version) {
+                self.coordinator.abandon(&writes);
+                self.view.return_ticket(writes.finish());
+                return None;
+            }
+        }
+
+        // No replica has seen the writes yet, so they can be refused without a rollback.
+        if let Err(error) = self.check_room(&writes, &mut batch.used_bytes) {
+            for index in locked.indexes {
+                batch.replies[index] = self.refuse(locked.key, &requests[index], error.clone());
+            }
+            // The writes already have sequence numbers. If those stayed pending, the replicas would never
+            // be told that any later write is committed.
+            self.view.return_ticket(writes.finish());
+            return None;
+        }
+        self.dedup
+            .record_sums(&writes.writes()[0].sums, writes.version());
+        Some(Execution {
+            writes,
+            // The writes are rolled back together, so the earliest deadline applies to all of them.
+            deadline: selected().map(|request| request.deadline).min(),
+            indexes: locked.indexes,
+            lock: Some(locked.lock),
+            appended: Appended::default(),
+            replay_of: None,
+        })
+    }
+
+    /// Creates a write for each selected request of a key. The writes get ascending versions that are larger
+    /// than every version of the key that this node knows.
+    ///
+    /// The increments in `sums` form a single write. As separate writes, the last one could be replayed without
+    /// the others, whose effects it contains, and their retries would then be counted again.
+    fn assign_versions(
+        &self,
+        locked: &LockedKey<'_>,
+        ticket: WriteTicket,
+        mut before: Option<Entry>,
+        sums: Vec<Sum>,
+        batch: &WriteBatch<'_>,
+    ) -> KeyWrites {
+        // An expired value counts as absent, so a deletion does not report it and a rollback does not restore it.
+        if let Some(entry) = &mut before
+            && entry.has_expired(batch.now)
+        {
+            entry.value = None;
+        }
+        // The table may hold a newer entry than the read returned, such as another coordinator's pending
+        // write. The new versions must exceed that entry too, or the table would ignore them.
+        let own_version = self.storage.table.version(locked.key).unwrap_or_default();
+        let mut version = before
+            .as_ref()
+            .map_or(0, |entry| entry.version)
+            .max(own_version);
+        // A conditional write, an update or a deletion names the version that it replaces, so that the
+        // replicas treat any write in between as skipped. A plain put skips nothing, because a write that this
+        // node has missed can count as having happened just before the put.
+        let first = &batch.requests[locked.indexes[0]];
+        let replaces = first.depends_on_value().then_some(version);
+        let current = before.as_ref().and_then(|entry| entry.value.as_ref());
+        let mut existed = current.is_some();
+
+        let mut next_write = |request: &WriteRequest, sums: Vec<Sum>| {
+            version = ticket.sequence().next_version(batch.now, version);
+            let outcome = WriteOutcome {
+                version,
+                existed,
+                ..WriteOutcome::default()
+            };
+            let value = self.new_value(request, current, &sums);
+            existed = value.is_some();
+            PendingWrite {
+                id: Some(sums.last().map_or(request.id, |sum| sum.id)),
+                sequence: ticket.sequence().begin(),
+                entry: Entry { version, value },
+                replaces,
+                outcome,
+                must_keep: false,
+                sums,
+            }
+        };
+        let writes = if sums.is_empty() {
+            let requests = locked.indexes.iter().map(|index| &batch.requests[*index]);
+            requests
+                .map(|request| next_write(request, Vec::new()))
+                .collect()
+        } else {
+            // Only the first increment can create the key, so its time to live applies.
+            vec![next_write(first, sums)]
+        };
+        KeyWrites::new(locked.key, ticket, before, writes)
+    }
+
+    /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is
+    /// the last number in `sums`.
+    fn new_value(
+        &self,
+        request: &WriteRequest,
+        current: Option<&Value>,
+        sums: &[Sum],
+    ) -> Option<Value> {
+        // The time to live becomes an absolute cluster time here, so all replicas store the same expiry.
+        let expires_at = request
+            .ttl()
+            .map(|ttl| self.view.node.time().saturating_add(ttl));
+        let Some(update) = request.update else {
+            return request.value.clone().map(|value| value.until(expires_at));
+        };
+        let number = sums.last().map(|sum| sum.number.to_string().into_bytes());
+        let given = number.as_deref().or(request.value.as_deref());
+        update.apply(&request.key, current, given.unwrap_or_default(), expires_at)
+    }
+
+    /// Checks that this node has room for the writes, and that no other replica is known to have a full disk.
+    /// Adds the size of the writes to `used_bytes`.
+    fn check_room(&self, writes: &KeyWrites, used_bytes: &mut Usage) -> Result<(), StoreError> {
+        // Deletions are sent to a full disk anyway, because they are how users free space.
+        if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
+            let routing = self.view.routing();
+            self.coordinator.full_disks.check(writes.key(), &routing)?;
+        }
+        self.storage.check_room(used_bytes, writes.entries())
+    }
+}
+
+/// Returns the execution that tells all replicas that the request at `index` cannot be applied to `entry`.
+fn prepare_unmet(
+    locked: LockedKey<'_>,
+    ticket: WriteTicket,
+    entry: Entry,
+    index: usize,
+    unmet: Unmet,
+) -> Execution {
+    let sums = Vec::from_iter(unmet.sum());
+    let writes = KeyWrites::unmet(locked.key, ticket, entry, unmet.id, unmet.outcome, sums);
+    Execution::for_unmet_condition(writes, index, locked.lock)
+}

@@ -1,0 +1,197 @@
+//! Selects the requests of one key that share the next round of replication, and answers the requests that
+//! cannot be applied to the key's entry.
+//!
+//! The first request that can be applied determines the selection:
+//!
+//! | first request | selected with it |
+//! |---|---|
+//! | A plain write or deletion | All other plain writes and deletions. |
+//! | An increment | All other increments, unless they overflow. |
+//! | Any other write | Nothing. It is rolled back if it is overtaken, and would take plain writes with it. |
+
+use super::Primary;
+use super::batch::{LockedKey, WriteBatch};
+use crate::refusal::{RefusalKind, StoreError};
+use crate::store::features::Feature;
+use crate::store::placement::Key;
+use crate::store::request::{Condition, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::updates::parse_number;
+use crate::store::versions::Entry;
+
+/// What the primary replicates for one key.
+pub(super) enum Selection {
+    /// The requests that are left in the key's indexes, if any. If they are increments, these are their sums.
+    Writes(Vec<Sum>),
+    /// The result of the request at this position, which all replicas must cache before the client gets it.
+    Unmet(usize, Unmet),
+}
+
+/// A request that cannot be applied to the key's entry: its condition is not met, or it is an increment that
+/// finds no number or overflows.
+pub(super) struct Unmet {
+    pub id: WriteId,
+    pub outcome: WriteOutcome,
+    /// For an increment that overflows, the number that the key keeps.
+    number: Option<i64>,
+}
+
+impl Unmet {
+    /// Returns what is cached in addition to the result.
+    pub fn sum(&self) -> Option<Sum> {
+        let id = self.id;
+        self.number.map(|number| Sum { id, number })
+    }
+}
+
+impl Primary {
+    /// Leaves only the selected requests in `locked.indexes`, and marks them as running in the result cache.
+    /// `before` is the key's latest committed entry. The other requests are answered, deferred to the next
+    /// pass, or left for a retry.
+    pub(super) fn select_requests(
+        &self,
+        locked: &mut LockedKey<'_>,
+        before: Option<&Entry>,
+        batch: &mut WriteBatch<'_>,
+    ) -> Selection {
+        let (requests, point, now) = (batch.requests, locked.key.point, self.view.clock_ms());
+        let mut sums: Vec<Sum> = Vec::new();
+        let mut candidates = std::mem::take(&mut locked.indexes).into_iter();
+        while let Some(index) = candidates.next() {
+            let request = &requests[index];
+            if let Some(reply) = self.reply_if_unsupported(locked.key, request) {
+                batch.replies[index] = reply;
+                continue;
+            }
+            // The writes selected so far replace `before`, but they may still be rolled back. A request that
+            // depends on them must wait for their outcome, unless it is sure to be rolled back with them.
+            let first = locked.indexes.first().map(|first| &requests[*first]);
+            let verdict = check(request, before, sums.last(), batch.now);
+            if first.is_some_and(|first| !shares_round(first, request) || verdict.is_err()) {
+                batch.deferred.push(index);
+                continue;
+            }
+            // This fails if a result has arrived since the deduplication step, or if a peer has asked about
+            // the write and may execute it. The sender must then retry.
+            if !self.dedup.recent.begin(request.id, point, now) {
+                continue;
+            }
+            let unmet = match verdict {
+                Ok(sum) => {
+                    sums.extend(sum);
+                    locked.indexes.push(index);
+                    continue;
+                }
+                Err(unmet) => unmet,
+            };
+            self.dedup
+                .record_sums(unmet.sum().as_slice(), unmet.outcome.version);
+            // An earlier attempt that is delayed at another node could succeed after the client was told that
+            // the write had failed. To prevent that, all replicas must cache the result first.
+            if request.is_retry && may_succeed_later(request) {
+                batch.deferred.extend(candidates);
+                return Selection::Unmet(index, unmet);
+            }
+            // The result is cached although nothing is written, so that a duplicate of this attempt gets the
+            // same answer.
+            self.dedup
+                .recent
+                .record(request.id, point, unmet.outcome, now);
+            batch.replies[index] = WriteReply::Done(unmet.outcome);
+        }
+        Selection::Writes(sums)
+    }
+
+    /// Returns the reply to a request that the present members cannot execute, or None if they can.
+    fn reply_if_unsupported(&self, key: Key<'_>, request: &WriteRequest) -> Option<WriteReply> {
+        if request.update.is_none() {
+            let reason = request.refusal_if_mixed()?;
+            if !self.view.node.has_legacy() {
+                return None;
+            }
+            let error = RefusalKind::Unsupported.because(reason);
+            return Some(self.refuse(key, request, error));
+        }
+        // An older replica would keep only the last id of several increments, and none of their numbers.
+        if let Err(refusal) = self.view.require(Feature::Updates) {
+            let error = request.unsupported(refusal);
+            if error.may_have_taken_effect() {
+                return Some(WriteReply::Refused(error));
+            }
+            return Some(self.refuse(key, request, error));
+        }
+        // A replica that has only just joined may still turn out to be older.
+        if !self.view.routing().replicas_support(key, Feature::Updates) {
+            return Some(WriteReply::Unfinished);
+        }
+        None
+    }
+
+    /// Records in the result cache that a write is refused, and returns the reply for it.
+    ///
+    /// Without the record, a delayed attempt of the same write could arrive later and take effect, although
+    /// the client was told that the write never would.
+    pub(super) fn refuse(
+        &self,
+        key: Key<'_>,
+        request: &WriteRequest,
+        error: StoreError,
+    ) -> WriteReply {
+        let outcome = WriteOutcome::UNDONE;
+        self.dedup
+            .recent
+            .record(request.id, key.point, outcome, self.view.clock_ms());
+        WriteReply::Refused(error)
+    }
+}
+
+/// Returns true if `request` can be replicated in the same round as `first`.
+fn shares_round(first: &WriteRequest, request: &WriteRequest) -> bool {
+    let are_increments = first.amount().is_some() && request.amount().is_some();
+    are_increments || (first.is_plain() && request.is_plain())
+}
+
+/// Returns true if a request that cannot be applied now may be applicable to a later entry. A key never returns
+/// to an earlier version, but it can lose its value or get another number.
+fn may_succeed_later(request: &WriteRequest) -> bool {
+    request.condition == Some(Condition::Version(0)) || request.amount().is_some()
+}
+
+/// Checks that `request` can be applied to the entry `before` at the cluster time `now`, and returns its sum if
+/// it is an increment. `previous` is the last increment that has been selected.
+fn check(
+    request: &WriteRequest,
+    before: Option<&Entry>,
+    previous: Option<&Sum>,
+    now: i64,
+) -> Result<Option<Sum>, Unmet> {
+    let id = request.id;
+    let unmet = |outcome, number| Unmet {
+        id,
+        outcome,
+        number,
+    };
+    if let Some(condition) = request.condition
+        && let Some(outcome) = condition.unmet(before, now)
+    {
+        return Err(unmet(outcome, None));
+    }
+    let Some(amount) = request.amount() else {
+        return Ok(None);
+    };
+    let unexpired = before.filter(|entry| !entry.has_expired(now));
+    let current = match (previous, unexpired.and_then(|entry| entry.value.as_ref())) {
+        (Some(previous), _) => Some(previous.number),
+        (None, Some(value)) => parse_number(value),
+        (None, None) => Some(0),
+    };
+    if let Some(number) = current.and_then(|current| current.checked_add(amount)) {
+        return Ok(Some(Sum { id, number }));
+    }
+    let outcome = WriteOutcome {
+        version: before.map_or(0, |entry| entry.version),
+        existed: true,
+        is_undone: false,
+        is_unmet: true,
+    };
+    Err(unmet(outcome, current))
+}
