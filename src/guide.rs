@@ -17,7 +17,7 @@
 //! | Use a store or share work from Python | [`python`] |
 //! | Use a store from Rust and other languages | [`clients`] |
 //! | Run your own Thrift service as a cluster | [`services`] |
-//! | Learn what reads and writes guarantee, including conditional writes and expiry | [`consistency`] |
+//! | Learn what reads and writes guarantee, including conditional writes, counters and expiry | [`consistency`] |
 //! | Learn what happens when nodes crash, hang or lose contact | [`failures`] |
 //! | Learn what happens when a node runs, but is slow or cannot be called | [`health`] |
 //! | Learn what happens when a clock is wrong or a machine sleeps | [`clocks`] |

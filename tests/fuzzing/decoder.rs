@@ -20,7 +20,7 @@ pub trait Decoder {
 }
 
 /// The methods that have a number of their own.
-const METHODS: [&str; 38] = [
+const METHODS: [&str; 43] = [
     "ping",
     "service_type",
     "service_types",
@@ -59,6 +59,11 @@ const METHODS: [&str; 38] = [
     "health_probe",
     "health_examine",
     "health_verdict",
+    "increment",
+    "touch",
+    "write_keeping_ttl",
+    "update_many",
+    "update_as_primary",
 ];
 
 /// The number of a method. All unknown methods share one number.

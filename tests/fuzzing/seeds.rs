@@ -10,7 +10,7 @@ use thrifty_p2p::diststore::{
     Copy, Cursor, KeyPage, KeyRange, KeyValue, ListedKey, NodeId, NodeStats, Page, Phase,
     PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite, RecentWrites,
     Refused, Rejection, ReplicateResult, Saved, ScannedKeys, ServerStats, StatusReply,
-    StoreSyncClient, TStoreSyncClient, Topology, Write, WriteId, WriteResult,
+    StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient,
@@ -129,6 +129,18 @@ fn write(value: Option<Vec<u8>>) -> Write {
     )
 }
 
+fn updates() -> Vec<Update> {
+    let unconditional = Write {
+        if_version: None,
+        ..write(None)
+    };
+    vec![
+        Update::new(UpdateKind::INCREMENT, unconditional, -7),
+        Update::new(UpdateKind::TOUCH, write(None), None),
+        Update::new(UpdateKind::KEEP_TTL, write(Some(b"value".to_vec())), None),
+    ]
+}
+
 fn copy(value: Option<Vec<u8>>) -> Copy {
     let id = WriteId::new(1, 2, None);
     Copy::new(
@@ -216,6 +228,15 @@ fn requests() -> Vec<Seed> {
         request("unset_if", |c| c.unset_if(key(), VERSION)),
         request("write_many", |c| {
             c.write_many(vec![write(value()), write(None)])
+        }),
+        request("increment", |c| c.increment(key(), -7, 60_000)),
+        request("touch", |c| c.touch(key(), 60_000)),
+        request("write_keeping_ttl", |c| {
+            c.write_keeping_ttl(key(), b"value".to_vec())
+        }),
+        request("update_many", |c| c.update_many(updates())),
+        request("update_as_primary", |c| {
+            c.update_as_primary(updates(), UNIX_MILLIS)
         }),
         request("fetch_many", |c| c.fetch_many(vec![key(), Vec::new()])),
         request("list_keys", |c| c.list_keys(key(), key(), 10)),

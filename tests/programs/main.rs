@@ -20,3 +20,4 @@ mod shell;
 mod signals;
 mod storebench;
 mod terminal;
+mod updates;

@@ -322,3 +322,15 @@ fn etcd_is_measured_in_turn_with_the_store_by_values_of_every_size() {
     assert_eq!(status, Some(3), "{message}");
     assert!(message.contains(node.at()), "{message}");
 }
+
+#[test]
+fn increments_of_one_counter_are_measured_with_every_routing() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    for routing in ["proxy", "direct", "shared"] {
+        let options = "--increment --keys 1 --connections 2 --warm-up 0 --operations 20 --routing";
+        let arguments: Vec<&str> = options.split(' ').chain([routing]).collect();
+        let json = json(&node, &arguments);
+        assert_eq!(calls_and_keys(&json), [20.0, 20.0]);
+        assert_eq!(json["settings"]["write_method"], "increment");
+    }
+}

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::client::{RingClient, StoreClient};
 use thrifty_p2p::diststore::Phase;
 use thrifty_p2p::endpoint::{BindOptions, Endpoint};
 use thrifty_p2p::handler::{BaseHandler, LocatorHandler, serve, service_chain};
@@ -89,6 +89,40 @@ fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other()
         call(clients, "storeload -", &dump, 0);
         assert!(call(clients, "storedump", "", 0).contains("b\tbanana\texpires="));
     }
+}
+
+#[test]
+fn updates_are_refused_and_change_nothing_until_the_old_node_has_left() {
+    let Some(old) = released() else { return };
+    let options = ["--port=0", "--bootstrap", "--replicas=1"];
+    let first = start(today().join("storeserver"), &options);
+    let mut second = start(old.join("storeserver"), &["--port=0", "-h", first.at()]);
+    run("storestatus", &["-h", first.at(), "--wait"]);
+    let ring = RingClient::connect(&first.location).unwrap();
+    // Either node may be the primary.
+    for (node, key) in [&first, &second].into_iter().cycle().zip(0..20) {
+        let (client, key) = (StoreClient::new(node.location.clone()), [key]);
+        client.put(&key, b"7").unwrap();
+        let errors = [
+            client.increment(&key, 1, None).unwrap_err(),
+            client.touch(&key, None).unwrap_err(),
+            client.put_keeping_ttl(&key, b"8").unwrap_err(),
+            ring.increment(&key, 1, None).unwrap_err(),
+        ];
+        for error in errors {
+            assert_eq!(
+                error.refusal_kind(),
+                Some(RefusalKind::Unsupported),
+                "{error}"
+            );
+            assert!(error.to_string().contains("older release"), "{error}");
+        }
+        assert_eq!(client.get(&key).unwrap().unwrap(), b"7");
+    }
+    second.kill();
+    eventually("increments are supported", SOON, || {
+        ring.increment(b"counter", 1, None).is_ok()
+    });
 }
 
 #[test]

@@ -192,6 +192,60 @@ impl Judge {
         result.map(drop)
     }
 
+    /// Writes a value that keeps the key's expiry.
+    pub fn put_keeping_ttl(&self, client: &StoreClient, key: &str) -> Result<(), Error> {
+        let (start, value) = (now(), self.new_value());
+        let result = client.put_keeping_ttl(key.as_bytes(), &bytes_of(value));
+        let kind = Kind::Write(value);
+        self.wrote(key, start, kind, result.as_ref().map(|()| Some(kind)));
+        result
+    }
+
+    /// Removes the expiry of the value that was read, if the key still has it. To the judge this is a read,
+    /// because the value must stay the same.
+    pub fn touch(&self, client: &StoreClient, key: &str, read: &Versioned) -> Result<(), Error> {
+        let (start, result) = (now(), client.touch_if(key.as_bytes(), None, read.version));
+        self.tell(key, start, "touch", result.as_ref());
+        match result? {
+            Conditional::Written(version) => {
+                let value = value_of(&read.value).expect("only a value can be touched");
+                self.name(key, version, value);
+                self.record(key, start, Kind::Read(Some(value)), true);
+            }
+            Conditional::Differs(0) => self.record(key, start, Kind::Read(None), true),
+            Conditional::Differs(found) => self.saw(key, start, found),
+        }
+        Ok(())
+    }
+
+    /// Writes a value that expires after `ttl` to a new key, and renews it after `pause`. If the renewal
+    /// succeeds, the value must stay. Otherwise it must not come back.
+    pub fn put_and_renew(
+        &self,
+        client: &StoreClient,
+        ttl: Duration,
+        pause: Duration,
+    ) -> Result<(), Error> {
+        let (start, value) = (now(), self.new_value());
+        let (key, kind) = (format!("renewed{value}"), Kind::Write(value));
+        let put = client.put_expiring(key.as_bytes(), &bytes_of(value), ttl, None);
+        self.wrote(&key, start, kind, put.as_ref().map(|_| Some(kind)));
+        kernel::sleep(pause);
+        let (touched_at, hour) = (now(), Duration::from_secs(3_600));
+        let touched = client.touch(key.as_bytes(), Some(hour));
+        self.tell(&key, touched_at, "touch", touched.as_ref());
+        if !matches!(touched, Ok(true)) {
+            self.record(&key, start, Kind::Delete, false);
+        }
+        self.record(
+            &key,
+            touched_at,
+            Kind::Read(touched?.then_some(value)),
+            true,
+        );
+        Ok(())
+    }
+
     pub fn delete(&self, client: &StoreClient, key: &str) -> Result<bool, Error> {
         let (start, result) = (now(), client.delete(key.as_bytes()));
         let done = |existed: &bool| {

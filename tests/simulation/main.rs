@@ -8,6 +8,7 @@
 //! | `defect` | faults that leave a node running but hard to use |
 //! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
+//! | `counters` | what increments were told, and whether each counts once |
 //! | `meter` | steady clients that measure the rate at which nodes serve |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
@@ -23,6 +24,7 @@ mod long;
 
 mod attempts;
 mod cluster;
+mod counters;
 mod defect;
 mod judge;
 mod kernel;

@@ -16,6 +16,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::store::placement::Key;
 
 use crate::cluster::{Cluster, client, location};
+use crate::counters::Counters;
 use crate::judge::{Judge, bytes_of, value_of};
 use crate::kernel::{self, Host, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::linearizable::Kind;
@@ -37,6 +38,7 @@ pub struct Workload(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     judge: Judge,
+    counters: Counters,
     /// The nodes that new clients know.
     nodes: Mutex<Vec<Host>>,
     /// Client processes that have not ended.
@@ -160,6 +162,7 @@ impl Workload {
                 .expect("a settled network serves writes");
         }
         judge.check();
+        self.0.counters.check(&clients[0]);
         cluster.assert_copies(&judge.keys());
     }
 
@@ -204,9 +207,9 @@ impl Workload {
     }
 
     fn call_node(&self, client: &StoreClient) {
-        let (judge, key) = (self.judge(), any_key());
+        let (judge, counters, key) = (self.judge(), &self.0.counters, any_key());
         // A failure is for the judge.
-        let _ = match below(40) {
+        let _ = match below(54) {
             0..12 => judge.read(client, &key).map(drop),
             12..22 => judge.put(client, &key),
             22..26 => judge.delete(client, &key).map(drop),
@@ -218,6 +221,15 @@ impl Workload {
             36 => self.lease(client),
             37 if one_in(4) => judge.list(client),
             38 => return self.delete_twice(client),
+            40..46 => return counters.increment(|key, by| client.increment(key, by, None)),
+            46 => return self.increment_together(),
+            47..49 => counters.read(client),
+            49 => counters.touch(client),
+            50 => judge.put_keeping_ttl(client, &key),
+            51..53 => judge
+                .read(client, &key)
+                .and_then(|read| judge.touch(client, &key, &read)),
+            53 => judge.put_and_renew(client, ms(1) + up_to(60), up_to(40)),
             _ => judge.read(client, LEASE).map(drop),
         };
     }
@@ -228,6 +240,16 @@ impl Workload {
         self.judge().put_expiring(client, LEASE, ttl, skew)?;
         sleep(ttl.saturating_add(skew).min(ms(30)));
         self.judge().read(client, LEASE).map(drop)
+    }
+
+    /// Makes several increments at once, so that some of them share a round of replication.
+    fn increment_together(&self) {
+        parallel_map(&[(); 4], 4, |()| {
+            let client = self.any_client();
+            self.0
+                .counters
+                .increment(|key, by| client.increment(key, by, None));
+        });
     }
 
     /// Of two deletions of one value at the same time, one finds it.
@@ -245,6 +267,12 @@ impl Workload {
     }
 
     fn call_ring(&self, ring: &RingClient) {
+        if one_in(5) {
+            return self
+                .0
+                .counters
+                .increment(|key, by| ring.increment(key, by, None));
+        }
         let (judge, start) = (self.judge(), now());
         let mut keys: Vec<String> = (0..any(&[1, 1, 4])).map(|_| any_key()).collect();
         keys.sort();

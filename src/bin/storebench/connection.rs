@@ -25,6 +25,11 @@ pub trait Connection: Send {
     /// Writes `value` for each of the keys.
     fn write(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer;
 
+    /// Adds 1 to the counter at `key`.
+    fn increment(&mut self, _key: &KeyBytes) -> Answer {
+        Err("this server is not measured with increments".into())
+    }
+
     /// Waits until the server has processed all writes. `key` is the key of the last write. Only connections
     /// whose `write` does not wait for a reply need to implement this method.
     fn flush(&mut self, _key: &KeyBytes) -> Answer {

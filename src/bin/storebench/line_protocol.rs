@@ -91,6 +91,26 @@ impl Connection for LineConnection {
         }
         Ok(keys.len())
     }
+
+    fn increment(&mut self, key: &KeyBytes) -> Answer {
+        let Protocol::Redis { wait } = self.protocol else {
+            return Err("memcached is not measured with increments".into());
+        };
+        // Writing no keys sends only the `WAIT` command.
+        let then_wait = self.protocol.write_request(&[], b"");
+        let request = [
+            &b"*2\r\n$4\r\nINCR\r\n$12\r\n"[..],
+            key,
+            b"\r\n",
+            &then_wait,
+        ];
+        self.stream.get_mut().write_all(&request.concat())?;
+        self.line(":")?;
+        if wait > 0 && self.line(":")? < wait {
+            return Err("too few replicas".into());
+        }
+        Ok(1)
+    }
 }
 
 impl Protocol {

@@ -122,7 +122,7 @@ impl Options {
     /// Returns the number of replicas that a write to Redis waits for. This is 0 if only reads are measured, so
     /// that Redis then needs no replicas.
     pub fn redis_wait(&self) -> usize {
-        let has_writes = self.workload.read_ratio < 1.0;
+        let has_writes = self.workload.reads() < 1.0;
         if has_writes { self.redis_wait } else { 0 }
     }
 }

@@ -1,4 +1,4 @@
-//! `RawStore`: calls a store's `fetch` and `write` methods without the generated Thrift client.
+//! `RawStore`: calls a store's `fetch`, `write` and `increment` methods without the generated Thrift client.
 //!
 //! The other servers are called with plain socket reads and writes. Using the generated client here would add its
 //! cost to the store's result. This connection only understands the exact replies that nodes send: strict binary
@@ -54,6 +54,24 @@ impl Connection for RawStore {
         }
         Ok(keys.len())
     }
+
+    fn increment(&mut self, key: &KeyBytes) -> Answer {
+        self.0.get_mut().write_all(&increment_call(key))?;
+        read_number("increment", &mut self.0)?;
+        Ok(1)
+    }
+}
+
+/// Encodes a call that adds 1 to a counter, and gives it no time to live.
+fn increment_call(key: &[u8]) -> Vec<u8> {
+    let mut message = call("increment", &[key]);
+    message.pop();
+    for (number, argument) in [(2, 1i64), (3, 0)] {
+        message.extend_from_slice(&[I64, 0, number]);
+        message.extend_from_slice(&argument.to_be_bytes());
+    }
+    message.push(STOP);
+    message
 }
 
 /// Encodes a call whose arguments are all strings.
@@ -83,14 +101,20 @@ fn read_fetched(reply: &mut impl Read, value_size: usize) -> io::Result<()> {
 
 /// Reads a reply to `write`.
 fn read_written(reply: &mut impl Read) -> io::Result<()> {
-    expect(reply, &[&header("write"), &[I64, 0, 0][..]].concat())?;
+    read_number("write", reply)
+}
+
+/// Reads a reply to a method that returns a number.
+fn read_number(method: &str, reply: &mut impl Read) -> io::Result<()> {
+    expect(reply, &[&header(method), &[I64, 0, 0][..]].concat())?;
     reply.read_exact(&mut [0; 8])?;
     expect(reply, &[STOP])
 }
 
 /// Returns the expected header of a reply to `method`.
 fn header(method: &str) -> Vec<u8> {
-    [&REPLY[..], &[0, 0, 0, 5], method.as_bytes(), &SEQUENCE].concat()
+    let length = (method.len() as u32).to_be_bytes();
+    [&REPLY[..], &length, method.as_bytes(), &SEQUENCE].concat()
 }
 
 /// Reads exactly the `expected` bytes. Anything else, such as a different value or an exception, is an error.

@@ -61,6 +61,7 @@ impl Store<'_> {
     pub fn methods(&self) -> [&'static str; 2] {
         match (self.options.legacy, self.options.workload.batch) {
             (true, _) => ["get", "put"],
+            (false, 1) if self.options.workload.increment => ["fetch", "increment"],
             (false, 1) => ["fetch", "write"],
             (false, _) => ["fetch_many", "write_many"],
         }
@@ -113,6 +114,11 @@ impl Connection for Client {
         };
         Ok(self.write_many(keys.iter().map(write).collect())?.len())
     }
+
+    fn increment(&mut self, key: &KeyBytes) -> Answer {
+        TStoreSyncClient::increment(self, key.to_vec(), 1, 0)?;
+        Ok(1)
+    }
 }
 
 /// A connection that uses the legacy methods, which do not acknowledge writes.
@@ -156,5 +162,10 @@ impl Connection for Arc<RingClient> {
         }
         let pairs = keys.iter().map(|key| (Key::new(key), Some(value.into())));
         Ok(self.write_many(&pairs.collect::<Vec<_>>())?.len())
+    }
+
+    fn increment(&mut self, key: &KeyBytes) -> Answer {
+        RingClient::increment(self, key, 1, None)?;
+        Ok(1)
     }
 }

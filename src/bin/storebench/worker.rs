@@ -48,7 +48,7 @@ impl<'a> Worker<'a> {
             workload,
             connection: connect()?,
             random: Rng::new(seed as u64),
-            value: vec![b'v'; workload.value_size],
+            value: workload.value(),
             keys: Vec::with_capacity(workload.batch),
             to_load: None,
         })
@@ -85,6 +85,9 @@ impl<'a> Worker<'a> {
 
     fn call_with_keys(&mut self) -> Answer {
         let workload = self.workload;
+        if self.to_load.is_none() && workload.increment {
+            return self.connection.increment(&self.keys[0]);
+        }
         if self.to_load.is_none() && self.random.fraction() < workload.read_ratio {
             return self.connection.read(&self.keys, workload.value_size);
         }

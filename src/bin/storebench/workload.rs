@@ -29,6 +29,12 @@ pub struct Workload {
     #[arg(long, value_name = "FRACTION", default_value_t = 1.0)]
     pub read_ratio: f64,
 
+    /// Increment counters instead of reading and writing values
+    ///
+    /// With --keys 1, all workers share one counter. Redis gets INCR, followed by WAIT.
+    #[arg(long, conflicts_with_all = ["read_ratio", "value_size", "batch", "legacy", "memcached", "etcd", "baseline"])]
+    pub increment: bool,
+
     /// Number of keys per call
     ///
     /// Rates are reported in keys per second, while latencies are reported per call.
@@ -44,6 +50,19 @@ impl Workload {
     /// Returns the number of keys that are used.
     pub fn key_count(&self) -> usize {
         self.forwarded.as_ref().map_or(self.keys, Vec::len)
+    }
+
+    /// Returns the fraction of calls that are reads.
+    pub fn reads(&self) -> f64 {
+        if self.increment { 0.0 } else { self.read_ratio }
+    }
+
+    /// Returns the value that writes store. Counters start at 0.
+    pub fn value(&self) -> Vec<u8> {
+        if self.increment {
+            return b"0".to_vec();
+        }
+        vec![b'v'; self.value_size]
     }
 
     /// Returns the key at this index.

@@ -44,6 +44,22 @@ class StoreTest(Case):
         self.assertRaises(KeyError, store.__getitem__, "")
         self.assertRaises(KeyError, store.__delitem__, "")
 
+    def test_counters_touches_and_writes_that_keep_the_expiry(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        self.assertEqual([store.increment("n", ttl=600), store.increment("n", -3, ttl=1e6)], [1, -2])
+        store.put("n", "text", keep_ttl=True)
+        entry = store.read("n")
+        self.assertAlmostEqual(entry.expires_at or 0, time.time() + 600, delta=300)
+        self.assertRaisesRegex(Refused, "not a signed 64-bit", store.increment, "n")
+        renewed = store.touch("n", None, if_version=entry.version)
+        self.assertEqual(store.read("n"), Entry(b"text", renewed, None))
+        self.assertRaises(Conflict, store.touch, "n", 5, if_version=entry.version)
+        self.assertEqual(store.touch("missing", 5), 0)
+        self.assertRaises(Conflict, store.touch, "missing", 5, if_version=0)
+        self.assertRaises(TypeError, store.increment, "n", 1.5)
+        self.assertRaises(ValueError, store.increment, "n", 2**63)
+        self.assertRaises(ValueError, store.put, "n", "", ttl=5, keep_ttl=True)
+
     def test_values_of_the_largest_size_come_in_several_replies(self) -> None:
         store, value = Store(self.node("--bootstrap")), bytes(range(256)) * 65536
         store.put_many({"a": value, "b": value})

@@ -36,4 +36,5 @@ mod slow_links;
 mod splits;
 mod stalls;
 mod unfinished;
+mod updates;
 mod waits;

@@ -200,7 +200,12 @@ impl Scenario {
     fn aim(&self, fault: Fault) -> Host {
         self.workload.rush();
         let method = match self.hit.is_empty() {
-            true => any(&["replicate", "replicate", "write_as_primary"]),
+            true => any(&[
+                "replicate",
+                "replicate",
+                "write_as_primary",
+                "update_as_primary",
+            ]),
             false if self.cluster.stops_on_split() && one_in(3) => "report",
             false => any(&["replicate", "pull", "rebalance_status"]),
         };
@@ -290,7 +295,15 @@ impl Scenario {
             cluster.spoil(&[host], &CLIENTS, Link::Breaks(4));
             return cluster.spoil(&[host], &[any(&cluster.running())], Link::Breaks(10));
         } else if fault == LateClient {
-            let late = Link::DelaysCalls(any(&["write_as_primary", "write_many"]), up_to(8_000));
+            let late = Link::DelaysCalls(
+                any(&[
+                    "write_as_primary",
+                    "write_many",
+                    "update_as_primary",
+                    "update_many",
+                ]),
+                up_to(8_000),
+            );
             return cluster.spoil(&CLIENTS[..2], &[host], late);
         }
         let methods = [
