@@ -18,6 +18,7 @@
 //! | Use a store from Rust and other languages | [`clients`] |
 //! | Run your own Thrift service as a cluster | [`services`] |
 //! | Learn what reads and writes guarantee, including conditional writes, counters and expiry | [`consistency`] |
+//! | Wait for a key, or for any key with a prefix, to change | [`watches`] |
 //! | Learn what happens when nodes crash, hang or lose contact | [`failures`] |
 //! | Learn what happens when a node runs, but is slow or cannot be called | [`health`] |
 //! | Learn what happens when a clock is wrong or a machine sleeps | [`clocks`] |
@@ -47,5 +48,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
     consistency failures health clocks splits zones limits performance contributing original architecture
-    python work simulator glossary
+    python work simulator glossary watches
 }

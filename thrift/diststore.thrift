@@ -185,6 +185,21 @@ struct KeyPage {
     2: optional binary cursor,
 }
 
+/** The keys with a prefix that may have changed. These are only hints: read the keys to learn their state. */
+struct ChangedKeys {
+    /** Each key appears once. A key may appear although it has not changed. */
+    1: required list<binary> keys,
+    /** The cursor for the next call. Use it only after you have handled `keys` and `must_list`. */
+    2: required binary cursor,
+    /**
+     * True if other keys may have changed too. List the prefix, and read each key that is new, is
+     * missing or has another version than you know.
+     */
+    3: required bool must_list,
+    /** The cluster's current time, for comparison with `ReadResult.expires_at`. */
+    4: required i64 date,
+}
+
 /* ---------- Part 2: types for routing clients and status commands ---------- */
 
 /** Identifies one process: its address, and the incarnation with which it became a member. */
@@ -475,7 +490,7 @@ struct RebalanceStatus {
      * an older node could mistake such a state for the newest one.
      */
     15: optional Saved saved_in_join,
-    /** Says which operations the sender supports. Level 1 adds updates. It is 0 if it is absent. */
+    /** Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent. */
     16: optional i32 feature_level,
 }
 
@@ -583,6 +598,18 @@ struct RecentWrites {
     3: optional i64 restored_for,
     /** True if the source honours `Copy.replaces`, and so forgets the results of skipped writes. */
     4: optional bool forgets_skipped,
+}
+
+/** The keys with a prefix whose writes a node has committed since the caller's previous call. */
+struct CommittedKeys {
+    1: required list<binary> keys,
+    /** This field and the next are the arguments for the next call. */
+    2: required i64 log,
+    3: required i64 position,
+    /** True if the node cannot tell all keys that have changed since the previous call. */
+    4: required bool has_gap,
+    /** The id of the node's placement, if the node is settled and serves clients. */
+    5: optional i64 settled_in,
 }
 
 /** A voting member of a cluster that runs with `--on-split stop`. */
@@ -742,6 +769,26 @@ service Store extends locator.Locator {
      */
     KeyPage list_keys(1: binary prefix, 2: binary cursor, 3: i32 limit) throws (1: Refused refused),
 
+    /**
+     * Reads a key like `fetch`, but first waits until its version differs from `version`. For this
+     * comparison, a key without a value has version 0. A deletion and an expiry count as changes.
+     *
+     * The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
+     * returns early when the members change. Call it again if the version is still the same. This
+     * method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+     * as OVER_LIMIT if the node has too many watchers.
+     */
+    ReadResult wait_for_change(1: binary key, 2: i64 version, 3: i32 timeout) throws (1: Refused refused),
+    /**
+     * Waits until a key that starts with `prefix` may have changed, with the same `timeout` as above.
+     * Pass an empty cursor at first, and the cursor of the previous reply after that. Stay with one
+     * node if you can, because another node answers with `must_list`.
+     *
+     * An expiry is reported once the expired value is deleted. To learn of it sooner, read the key
+     * when `ChangedKeys.date` has reached its expiry time.
+     */
+    ChangedKeys wait_for_prefix(1: binary prefix, 2: binary cursor, 3: i32 timeout) throws (1: Refused refused),
+
     /* ---------- Part 2: methods for routing clients and status commands ---------- */
 
     /** Returns the members of the cluster. A node that has not joined its cluster yet refuses the call. */
@@ -786,6 +833,13 @@ service Store extends locator.Locator {
     list<WriteResult> recall_writes(1: list<WriteId> ids) throws (1: Refused refused),
     /** Reads keys from this node's own table, as their replica in the given placement. */
     list<ReadResult> fetch_as_owner(1: list<binary> keys, 2: i64 placement_id) throws (1: Refused refused),
+    /** A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads. */
+    ReadResult wait_as_owner(1: binary key, 2: i64 version, 3: i32 timeout) throws (1: Refused refused),
+    /**
+     * Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
+     * node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
+     */
+    CommittedKeys wait_for_commits(1: binary prefix, 2: i64 log, 3: i64 position) throws (1: Refused refused),
     /**
      * Returns true if this node has the given placement and `member` is in it. The node then confirms
      * no placement without `member` for two seconds. With `--on-split stop`, this takes the place of

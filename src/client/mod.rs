@@ -22,6 +22,7 @@
 mod by_node;
 pub(crate) mod liveness;
 mod pace;
+mod prefix_watch;
 mod refusals;
 pub mod ring;
 mod router;
@@ -30,6 +31,7 @@ pub(crate) mod topology;
 pub(crate) mod unwritten;
 mod updates;
 mod values;
+mod watch;
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -53,8 +55,10 @@ use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
 use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
 
+pub use self::prefix_watch::{Change, PrefixWatch};
 pub use self::ring::RingClient;
 pub use self::values::{Conditional, Versioned};
+pub use self::watch::KeyWatch;
 
 /// The reply timeout is longer than a node's own retries, so that the client receives the node's refusal.
 const TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 12_000);

@@ -30,7 +30,9 @@ use crate::rpc::batcher::{Batcher, Item};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, NodeId};
-use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
+use crate::store::types::{
+    CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, WAIT_TIMEOUTS, split_client, unix_millis,
+};
 use crate::sys::{Instant, Mutex, MutexGuard, thread};
 
 /// The timeouts for a node that forwards calls. The reply timeout is longer than the node's own retries.
@@ -67,6 +69,8 @@ pub struct Router {
     pub proxies: Pool<by_node::NodeConnection>,
     /// For calls that only one particular node can answer, and that therefore wait for their whole timeout.
     pub members: Pool<Client>,
+    /// For the calls of watches, whose replies are late on purpose.
+    pub long_polls: Pool<Client>,
     pub liveness: Arc<Liveness>,
     /// The peers that the user gave. They are asked for the topology when no member answers.
     peers: Vec<Location>,
@@ -139,6 +143,7 @@ impl Router {
                 StoreSyncClient::new,
                 PRIMARY_TIMEOUTS,
             ),
+            long_polls: Pool::new(dialer.for_slow_links(), StoreSyncClient::new, WAIT_TIMEOUTS),
             liveness,
             pace: Pace::default(),
             known: Mutex::new(Known::new(peers[0].clone(), Instant::now())),

@@ -1143,6 +1143,114 @@ impl TSerializable for KeyPage {
 }
 
 //
+// ChangedKeys
+//
+
+/// The keys with a prefix that may have changed. These are only hints: read the keys to learn their state.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct ChangedKeys {
+  /// Each key appears once. A key may appear although it has not changed.
+  pub keys: Vec<Vec<u8>>,
+  /// The cursor for the next call. Use it only after you have handled `keys` and `must_list`.
+  pub cursor: Vec<u8>,
+  /// True if other keys may have changed too. List the prefix, and read each key that is new, is
+  /// missing or has another version than you know.
+  pub must_list: bool,
+  /// The cluster's current time, for comparison with `ReadResult.expires_at`.
+  pub date: i64,
+}
+
+impl ChangedKeys {
+  pub fn new(keys: Vec<Vec<u8>>, cursor: Vec<u8>, must_list: bool, date: i64) -> ChangedKeys {
+    ChangedKeys {
+      keys,
+      cursor,
+      must_list,
+      date,
+    }
+  }
+}
+
+impl TSerializable for ChangedKeys {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<ChangedKeys> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<u8>>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<bool> = None;
+    let mut f_4: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_1 = i_prot.read_bytes()?;
+            val.push(list_elem_1);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("ChangedKeys.keys", &f_1)?;
+    verify_required_field_exists("ChangedKeys.cursor", &f_2)?;
+    verify_required_field_exists("ChangedKeys.must_list", &f_3)?;
+    verify_required_field_exists("ChangedKeys.date", &f_4)?;
+    let ret = ChangedKeys {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      cursor: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      must_list: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      date: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
+    for e in &self.keys {
+      o_prot.write_bytes(e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.cursor)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+    o_prot.write_bool(self.must_list)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+    o_prot.write_i64(self.date)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // NodeId
 //
 
@@ -1291,8 +1399,8 @@ impl TSerializable for Topology {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_1 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_1);
+            let list_elem_2 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_2);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -1305,8 +1413,8 @@ impl TSerializable for Topology {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_2 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_2);
+            let list_elem_3 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_3);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -1425,8 +1533,8 @@ impl TSerializable for PrimaryReply {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_3 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_3);
+            let list_elem_4 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_4);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -1695,8 +1803,8 @@ impl TSerializable for ScannedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_4 = ListedKey::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_4);
+            let list_elem_5 = ListedKey::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_5);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -2149,8 +2257,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_5 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_5);
+            let list_elem_6 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_6);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -2167,8 +2275,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_6 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_6);
+            let list_elem_7 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_7);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -2189,8 +2297,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_7 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_7);
+            let list_elem_8 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_8);
           }
           i_prot.read_list_end()?;
           f_17 = Some(val);
@@ -2203,9 +2311,9 @@ impl TSerializable for NodeStats {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<String, String> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_8 = i_prot.read_string()?;
-            let map_val_9 = i_prot.read_string()?;
-            val.insert(map_key_8, map_val_9);
+            let map_key_9 = i_prot.read_string()?;
+            let map_val_10 = i_prot.read_string()?;
+            val.insert(map_key_9, map_val_10);
           }
           i_prot.read_map_end()?;
           f_31 = Some(val);
@@ -2218,8 +2326,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_10 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_10);
+            let list_elem_11 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_11);
           }
           i_prot.read_list_end()?;
           f_33 = Some(val);
@@ -2232,8 +2340,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_11 = i_prot.read_string()?;
-            val.push(list_elem_11);
+            let list_elem_12 = i_prot.read_string()?;
+            val.push(list_elem_12);
           }
           i_prot.read_list_end()?;
           f_35 = Some(val);
@@ -2783,8 +2891,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_12 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_12);
+            let list_elem_13 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_13);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -3091,8 +3199,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_13 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
+            let list_elem_14 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_14);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3194,8 +3302,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_14);
+            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3204,8 +3312,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
+            let list_elem_16 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3304,7 +3412,7 @@ pub struct RebalanceStatus {
   /// Sent instead of `saved` if the directory has no placement yet. It is a separate field because
   /// an older node could mistake such a state for the newest one.
   pub saved_in_join: Option<Saved>,
-  /// Says which operations the sender supports. Level 1 adds updates. It is 0 if it is absent.
+  /// Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
   pub feature_level: Option<i32>,
 }
 
@@ -3381,8 +3489,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = i_prot.read_i64()?;
-            val.push(list_elem_16);
+            let list_elem_17 = i_prot.read_i64()?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3628,13 +3736,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_17: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_18: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_17.push(list_elem_18);
+              let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_18.push(list_elem_19);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_17);
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3659,8 +3767,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
+            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3999,9 +4107,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_20 = i_prot.read_i32()?;
-            let map_val_21 = i_prot.read_i64()?;
-            val.insert(map_key_20, map_val_21);
+            let map_key_21 = i_prot.read_i32()?;
+            let map_val_22 = i_prot.read_i64()?;
+            val.insert(map_key_21, map_val_22);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -4119,8 +4227,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4133,8 +4241,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = i_prot.read_i64()?;
-            val.push(list_elem_23);
+            let list_elem_24 = i_prot.read_i64()?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4275,8 +4383,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4293,8 +4401,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = i_prot.read_i32()?;
-            val.push(list_elem_25);
+            let list_elem_26 = i_prot.read_i32()?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4303,8 +4411,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = i_prot.read_i32()?;
-            val.push(list_elem_26);
+            let list_elem_27 = i_prot.read_i32()?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -4599,8 +4707,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4672,6 +4780,125 @@ impl Default for RecentWrites {
       restored_for: Some(0),
       forgets_skipped: Some(false),
     }
+  }
+}
+
+//
+// CommittedKeys
+//
+
+/// The keys with a prefix whose writes a node has committed since the caller's previous call.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct CommittedKeys {
+  pub keys: Vec<Vec<u8>>,
+  /// This field and the next are the arguments for the next call.
+  pub log: i64,
+  pub position: i64,
+  /// True if the node cannot tell all keys that have changed since the previous call.
+  pub has_gap: bool,
+  /// The id of the node's placement, if the node is settled and serves clients.
+  pub settled_in: Option<i64>,
+}
+
+impl CommittedKeys {
+  pub fn new<F5>(keys: Vec<Vec<u8>>, log: i64, position: i64, has_gap: bool, settled_in: F5) -> CommittedKeys where F5: Into<Option<i64>> {
+    CommittedKeys {
+      keys,
+      log,
+      position,
+      has_gap,
+      settled_in: settled_in.into(),
+    }
+  }
+}
+
+impl TSerializable for CommittedKeys {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<CommittedKeys> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<u8>>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<bool> = None;
+    let mut f_5: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_29 = i_prot.read_bytes()?;
+            val.push(list_elem_29);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("CommittedKeys.keys", &f_1)?;
+    verify_required_field_exists("CommittedKeys.log", &f_2)?;
+    verify_required_field_exists("CommittedKeys.position", &f_3)?;
+    verify_required_field_exists("CommittedKeys.has_gap", &f_4)?;
+    let ret = CommittedKeys {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      log: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      position: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      has_gap: f_4.expect("auto-generated code should have checked for presence of required fields"),
+      settled_in: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
+    for e in &self.keys {
+      o_prot.write_bytes(e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.log)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.position)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+    o_prot.write_bool(self.has_gap)?;
+    o_prot.write_field_end()?;
+    if let Some(fld_var) = self.settled_in {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
   }
 }
 
@@ -4924,8 +5151,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_30 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4934,8 +5161,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_31 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5211,8 +5438,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = i_prot.read_i64()?;
-            val.push(list_elem_30);
+            let list_elem_32 = i_prot.read_i64()?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5404,8 +5631,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = i_prot.read_i64()?;
-            val.push(list_elem_31);
+            let list_elem_33 = i_prot.read_i64()?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5414,8 +5641,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -5424,8 +5651,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -5434,8 +5661,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -5444,8 +5671,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -5813,6 +6040,27 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
   /// a member does not answer within ten seconds, or if keys may be beyond a network partition.
   fn list_keys(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
+  /// Reads a key like `fetch`, but first waits until its version differs from `version`. For this
+  /// comparison, a key without a value has version 0. A deletion and an expiry count as changes.
+  /// 
+  /// The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
+  /// returns early when the members change. Call it again if the version is still the same. This
+  /// method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+  /// as OVER_LIMIT if the node has too many watchers.
+  #[allow(unused_variables)]
+  fn wait_for_change(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_change"))
+  }
+  /// Waits until a key that starts with `prefix` may have changed, with the same `timeout` as above.
+  /// Pass an empty cursor at first, and the cursor of the previous reply after that. Stay with one
+  /// node if you can, because another node answers with `must_list`.
+  /// 
+  /// An expiry is reported once the expired value is deleted. To learn of it sooner, read the key
+  /// when `ChangedKeys.date` has reached its expiry time.
+  #[allow(unused_variables)]
+  fn wait_for_prefix(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<ChangedKeys> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_prefix"))
+  }
   /// Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
   fn topology(&mut self) -> thrift::Result<Topology>;
   /// Returns the next page of the keys in `range` for which this node is the primary. The call is
@@ -5844,6 +6092,17 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn recall_writes(&mut self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
   /// Reads keys from this node's own table, as their replica in the given placement.
   fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
+  /// A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+  #[allow(unused_variables)]
+  fn wait_as_owner(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_as_owner"))
+  }
+  /// Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
+  /// node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
+  #[allow(unused_variables)]
+  fn wait_for_commits(&mut self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_commits"))
+  }
   /// Returns true if this node has the given placement and `member` is in it. The node then confirms
   /// no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
   /// `report` while some member is too old to know that method.
@@ -6250,6 +6509,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn wait_for_change(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("wait_for_change", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWaitForChangeArgs { key, version, timeout };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("wait_for_change", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWaitForChangeResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn wait_for_prefix(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<ChangedKeys> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWaitForPrefixArgs { prefix, cursor, timeout };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("wait_for_prefix", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWaitForPrefixResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn topology(&mut self) -> thrift::Result<Topology> {
     (
       {
@@ -6520,6 +6833,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn wait_as_owner(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("wait_as_owner", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWaitAsOwnerArgs { key, version, timeout };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("wait_as_owner", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWaitAsOwnerResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn wait_for_commits(&mut self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("wait_for_commits", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWaitForCommitsArgs { prefix, log, position };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("wait_for_commits", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWaitForCommitsResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn confirm(&mut self, member: NodeId, placement_id: i64) -> thrift::Result<bool> {
     (
       {
@@ -6717,6 +7084,27 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
   /// a member does not answer within ten seconds, or if keys may be beyond a network partition.
   fn handle_list_keys(&self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
+  /// Reads a key like `fetch`, but first waits until its version differs from `version`. For this
+  /// comparison, a key without a value has version 0. A deletion and an expiry count as changes.
+  /// 
+  /// The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
+  /// returns early when the members change. Call it again if the version is still the same. This
+  /// method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+  /// as OVER_LIMIT if the node has too many watchers.
+  #[allow(unused_variables)]
+  fn handle_wait_for_change(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_change"))
+  }
+  /// Waits until a key that starts with `prefix` may have changed, with the same `timeout` as above.
+  /// Pass an empty cursor at first, and the cursor of the previous reply after that. Stay with one
+  /// node if you can, because another node answers with `must_list`.
+  /// 
+  /// An expiry is reported once the expired value is deleted. To learn of it sooner, read the key
+  /// when `ChangedKeys.date` has reached its expiry time.
+  #[allow(unused_variables)]
+  fn handle_wait_for_prefix(&self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<ChangedKeys> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_prefix"))
+  }
   /// Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
   fn handle_topology(&self) -> thrift::Result<Topology>;
   /// Returns the next page of the keys in `range` for which this node is the primary. The call is
@@ -6748,6 +7136,17 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_recall_writes(&self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
   /// Reads keys from this node's own table, as their replica in the given placement.
   fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
+  /// A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+  #[allow(unused_variables)]
+  fn handle_wait_as_owner(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_as_owner"))
+  }
+  /// Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
+  /// node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
+  #[allow(unused_variables)]
+  fn handle_wait_for_commits(&self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_commits"))
+  }
   /// Returns true if this node has the given placement and `member` is in it. The node then confirms
   /// no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
   /// `report` while some member is too old to know that method.
@@ -6815,6 +7214,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   fn process_list_keys(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_list_keys(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_wait_for_change(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_wait_for_change(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_wait_for_prefix(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_wait_for_prefix(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_topology(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_topology(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -6844,6 +7249,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_fetch_as_owner(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_fetch_as_owner(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_wait_as_owner(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_wait_as_owner(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_wait_for_commits(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_wait_for_commits(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_confirm(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_confirm(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -7706,6 +8117,126 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_wait_for_change<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWaitForChangeArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_wait_for_change(args.key, args.version, args.timeout) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("wait_for_change", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWaitForChangeResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWaitForChangeResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("wait_for_change", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("wait_for_change", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("wait_for_change", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("wait_for_change", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_wait_for_prefix<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWaitForPrefixArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_wait_for_prefix(args.prefix, args.cursor, args.timeout) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWaitForPrefixResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWaitForPrefixResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_topology<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let _ = StoreTopologyArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_topology() {
@@ -8237,6 +8768,126 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_wait_as_owner<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWaitAsOwnerArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_wait_as_owner(args.key, args.version, args.timeout) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("wait_as_owner", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWaitAsOwnerResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWaitAsOwnerResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("wait_as_owner", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("wait_as_owner", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("wait_as_owner", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("wait_as_owner", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_wait_for_commits<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWaitForCommitsArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_wait_for_commits(args.prefix, args.log, args.position) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("wait_for_commits", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWaitForCommitsResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWaitForCommitsResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("wait_for_commits", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("wait_for_commits", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("wait_for_commits", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("wait_for_commits", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_confirm<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreConfirmArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_confirm(args.member, args.placement_id) {
@@ -8585,6 +9236,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "list_keys" => {
         self.process_list_keys(message_ident.sequence_number, i_prot, o_prot)
       },
+      "wait_for_change" => {
+        self.process_wait_for_change(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "wait_for_prefix" => {
+        self.process_wait_for_prefix(message_ident.sequence_number, i_prot, o_prot)
+      },
       "topology" => {
         self.process_topology(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -8614,6 +9271,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "fetch_as_owner" => {
         self.process_fetch_as_owner(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "wait_as_owner" => {
+        self.process_wait_as_owner(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "wait_for_commits" => {
+        self.process_wait_for_commits(message_ident.sequence_number, i_prot, o_prot)
       },
       "confirm" => {
         self.process_confirm(message_ident.sequence_number, i_prot, o_prot)
@@ -9987,8 +10650,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_38 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10063,8 +10726,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_39 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10132,8 +10795,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_40 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10208,8 +10871,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_41 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10277,8 +10940,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = i_prot.read_bytes()?;
-            val.push(list_elem_40);
+            let list_elem_42 = i_prot.read_bytes()?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10353,8 +11016,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_43 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10522,6 +11185,300 @@ impl StoreListKeysResult {
     }
     i_prot.read_struct_end()?;
     let ret = StoreListKeysResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForChangeArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForChangeArgs {
+  key: Vec<u8>,
+  version: i64,
+  timeout: i32,
+}
+
+impl StoreWaitForChangeArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForChangeArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i32> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWaitForChangeArgs.key", &f_1)?;
+    verify_required_field_exists("StoreWaitForChangeArgs.version", &f_2)?;
+    verify_required_field_exists("StoreWaitForChangeArgs.timeout", &f_3)?;
+    let ret = StoreWaitForChangeArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      version: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      timeout: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.version)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.timeout)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForChangeResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForChangeResult {
+  result_value: Option<ReadResult>,
+  refused: Option<Refused>,
+}
+
+impl StoreWaitForChangeResult {
+  fn ok_or(self) -> thrift::Result<ReadResult> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWaitForChange"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForChangeResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<ReadResult> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = ReadResult::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWaitForChangeResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForPrefixArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForPrefixArgs {
+  prefix: Vec<u8>,
+  cursor: Vec<u8>,
+  timeout: i32,
+}
+
+impl StoreWaitForPrefixArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForPrefixArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<i32> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWaitForPrefixArgs.prefix", &f_1)?;
+    verify_required_field_exists("StoreWaitForPrefixArgs.cursor", &f_2)?;
+    verify_required_field_exists("StoreWaitForPrefixArgs.timeout", &f_3)?;
+    let ret = StoreWaitForPrefixArgs {
+      prefix: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      cursor: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      timeout: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.prefix)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.cursor)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.timeout)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForPrefixResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForPrefixResult {
+  result_value: Option<ChangedKeys>,
+  refused: Option<Refused>,
+}
+
+impl StoreWaitForPrefixResult {
+  fn ok_or(self) -> thrift::Result<ChangedKeys> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWaitForPrefix"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForPrefixResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<ChangedKeys> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = ChangedKeys::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWaitForPrefixResult {
       result_value: f_0,
       refused: f_1,
     };
@@ -10842,8 +11799,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_44 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10988,8 +11945,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_45 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11364,8 +12321,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_46 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -11644,8 +12601,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_47 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11720,8 +12677,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_48 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -11791,8 +12748,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = i_prot.read_bytes()?;
-            val.push(list_elem_47);
+            let list_elem_49 = i_prot.read_bytes()?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11876,8 +12833,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_50 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -11909,6 +12866,300 @@ impl StoreFetchAsOwnerResult {
         e.write_to_out_protocol(o_prot)?;
       }
       o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitAsOwnerArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitAsOwnerArgs {
+  key: Vec<u8>,
+  version: i64,
+  timeout: i32,
+}
+
+impl StoreWaitAsOwnerArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitAsOwnerArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i32> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWaitAsOwnerArgs.key", &f_1)?;
+    verify_required_field_exists("StoreWaitAsOwnerArgs.version", &f_2)?;
+    verify_required_field_exists("StoreWaitAsOwnerArgs.timeout", &f_3)?;
+    let ret = StoreWaitAsOwnerArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      version: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      timeout: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.version)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.timeout)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitAsOwnerResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitAsOwnerResult {
+  result_value: Option<ReadResult>,
+  refused: Option<Refused>,
+}
+
+impl StoreWaitAsOwnerResult {
+  fn ok_or(self) -> thrift::Result<ReadResult> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWaitAsOwner"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitAsOwnerResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<ReadResult> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = ReadResult::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWaitAsOwnerResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForCommitsArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForCommitsArgs {
+  prefix: Vec<u8>,
+  log: i64,
+  position: i64,
+}
+
+impl StoreWaitForCommitsArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForCommitsArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWaitForCommitsArgs.prefix", &f_1)?;
+    verify_required_field_exists("StoreWaitForCommitsArgs.log", &f_2)?;
+    verify_required_field_exists("StoreWaitForCommitsArgs.position", &f_3)?;
+    let ret = StoreWaitForCommitsArgs {
+      prefix: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      log: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      position: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.prefix)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.log)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.position)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForCommitsResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForCommitsResult {
+  result_value: Option<CommittedKeys>,
+  refused: Option<Refused>,
+}
+
+impl StoreWaitForCommitsResult {
+  fn ok_or(self) -> thrift::Result<CommittedKeys> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWaitForCommits"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForCommitsResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<CommittedKeys> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = CommittedKeys::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWaitForCommitsResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {

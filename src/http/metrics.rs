@@ -89,6 +89,7 @@ store_received_keys gauge Number of keys that this node has received in the curr
 store_sent_keys counter Number of keys that this node has sent to other nodes during rebalances
 store_superseded_keys counter Number of keys that lost a value that was written during a network partition
 store_retries counter Number of times that this node has retried a call to another node
+store_watch_calls gauge Number of calls that are waiting on this node for a change of a key or a prefix
 store_disk_syncs counter Number of times that the data directory has been synced to disk
 store_disk_sync_seconds counter Total time spent syncing the data directory to disk
 store_disk_written_bytes counter Total size of the entries written to the data directory

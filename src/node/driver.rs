@@ -61,6 +61,11 @@ impl Node {
         }
     }
 
+    /// Returns true once [`stop`](Node::stop) has been called.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.shared.state.lock().stopped
+    }
+
     /// Runs the driver thread until the node stops. The thread sleeps until the membership needs its
     /// next tick.
     fn drive(&self) {

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use crate::bulk::json::hex;
 use crate::cli::{self, ClientOptions};
 use crate::client::{StoreClient, Versioned};
+use crate::error::Error;
 use crate::status::key::KeyStatus;
 use crate::sys::Instant;
 use clap::Parser;
@@ -36,6 +37,14 @@ struct Options {
     #[arg(long)]
     trace: bool,
 
+    /// Print the value of one KEY, and then each new value, until the command is interrupted
+    ///
+    /// An empty line means that the key has no value, because it is missing, deleted or expired. Values in
+    /// between may be skipped, but the latest value always arrives, even after a failover or a restart of the
+    /// cluster. A write that leaves the value as it was is printed only with --json.
+    #[arg(long, conflicts_with_all = ["raw", "trace", "keys_from"])]
+    watch: bool,
+
     /// Read additional keys from FILE, one per line, in the format that `storelist` prints
     ///
     /// Use `-` for stdin.
@@ -53,6 +62,9 @@ struct Options {
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
+        if options.watch {
+            return watch(&options).map(|()| ExitCode::SUCCESS);
+        }
         let traced = options.trace.then(|| options.client.store_peer());
         let traced = traced.transpose()?;
         let store = match &traced {
@@ -86,6 +98,35 @@ pub fn main() -> ExitCode {
         }
         Ok(status)
     })
+}
+
+/// Prints each state of the key until the reader closes the pipe.
+fn watch(options: &Options) -> Result<(), Error> {
+    let [key] = &options.key[..] else {
+        let reason =
+            "--watch takes one key; to watch all keys with a prefix, use storelist --watch";
+        return Err(Error::Usage(reason.into()));
+    };
+    let (client, key) = (options.client.ring()?, key.as_encoded_bytes());
+    cli::abort_or_end_with_success();
+    cli::end_with_reader()?;
+    let mut printed = None;
+    for state in client.watch(key) {
+        let state = state?;
+        let line = if options.json {
+            Some(json(key, &state).to_string().into_bytes())
+        } else {
+            state.value
+        };
+        if printed.as_ref() == Some(&line) {
+            continue;
+        }
+        if !cli::print_parts(&[line.as_deref().unwrap_or_default(), b"\n"])? {
+            break;
+        }
+        printed = Some(line);
+    }
+    Ok(())
 }
 
 /// Returns the JSON object for one key. `hex` can represent any value, while `value` is only set for UTF-8 text.

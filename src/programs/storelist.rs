@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use crate::bulk::keys::encode;
 use crate::cli::{self, ClientOptions};
-use crate::client::ring::RingClient;
+use crate::client::{Change, RingClient};
 use crate::diststore::ListedKey;
 use crate::error::Error;
 use clap::Parser;
@@ -38,6 +38,15 @@ struct Options {
     #[arg(long)]
     json: bool,
 
+    /// Print the keys, and then each key that changes, until the command is interrupted
+    ///
+    /// Each line has the word `put` or `delete`, a tab and the key. An expiry counts as a deletion. With
+    /// --json, that word is in the field `event`. A deleted key has the size 0 and the version 0. Changes in
+    /// between may be skipped, but the latest state of each key always arrives, even after a failover or a
+    /// restart of the cluster.
+    #[arg(long, conflicts_with = "count")]
+    watch: bool,
+
     /// Prefix of the keys to list, which may contain any bytes [default: list all keys]
     ///
     /// The prefix is not a pattern, so `*` is an ordinary character.
@@ -52,6 +61,9 @@ pub fn main() -> ExitCode {
     super::run(|mut options: Options| {
         let client = options.client.ring()?;
         let prefix = options.prefix.take().unwrap_or_default().into_vec();
+        if options.watch {
+            return watch(&client, &prefix, &options);
+        }
         if options.count {
             let count = client.count(&prefix)?;
             if count == 0 {
@@ -78,7 +90,7 @@ fn print_keys(
         }
         for key in &page.keys {
             output
-                .write_all(&line(key, options))
+                .write_all(&line(key, None, options))
                 .map_err(Error::Output)?;
         }
         cursor = page.cursor;
@@ -86,7 +98,32 @@ fn print_keys(
     output.flush().map_err(Error::Output)
 }
 
-fn line(listed: &ListedKey, options: &Options) -> Vec<u8> {
+/// Prints each change until the reader closes the pipe.
+fn watch(client: &RingClient, prefix: &[u8], options: &Options) -> Result<(), Error> {
+    cli::abort_or_end_with_success();
+    cli::end_with_reader()?;
+    if prefix.contains(&b'*') && client.count(prefix)? == 0 {
+        cli::warn_if_pattern(prefix);
+    }
+    for change in client.watch_prefix(prefix) {
+        let Change {
+            key,
+            value,
+            version,
+            ..
+        } = change?;
+        let event = if value.is_some() { "put" } else { "delete" };
+        let bytes = value.map_or(0, |value| value.len() as i64);
+        let listed = ListedKey::new(key, bytes, version, None, None);
+        if !cli::print_parts(&[&line(&listed, Some(event), options)])? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Formats one key. `event` says what has happened to the key if it is being watched.
+fn line(listed: &ListedKey, event: Option<&str>, options: &Options) -> Vec<u8> {
     let ListedKey {
         key,
         bytes,
@@ -98,10 +135,16 @@ fn line(listed: &ListedKey, options: &Options) -> Vec<u8> {
     if options.json {
         let key = String::from_utf8_lossy(&line);
         let version = version.to_string();
-        line = json!({ "key": key, "bytes": bytes, "version": version })
-            .to_string()
-            .into();
-    } else if options.long {
+        let mut object = json!({ "key": key, "bytes": bytes, "version": version });
+        if let Some(event) = event {
+            object["event"] = event.into();
+        }
+        return format!("{object}\n").into();
+    }
+    if let Some(event) = event {
+        line.splice(..0, format!("{event}\t").bytes());
+    }
+    if options.long {
         line.extend(format!("\t{bytes}\t{version}").bytes());
     }
     line.push(b'\n');

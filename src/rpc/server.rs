@@ -145,6 +145,11 @@ impl ServerHandle {
         self.state.stop_reading();
     }
 
+    /// Returns the limits that the server imposes on its peers.
+    pub(crate) fn limits(&self) -> &ServerLimits {
+        &self.state.limits
+    }
+
     /// Returns the current values of the server's counters.
     pub fn stats(&self) -> ServerStats {
         let open = self.state.open_connections();

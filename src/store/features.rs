@@ -17,13 +17,15 @@ pub const FEATURE_LEVEL: i32 = 1;
 pub enum Feature {
     /// Increments, touches and writes that keep the expiry.
     Updates,
+    /// Waiting for a change of a key, or of the keys with a prefix.
+    Watches,
 }
 
 impl Feature {
     /// Returns true if a node with this feature level supports the feature.
     pub fn is_in(self, level: i32) -> bool {
         match self {
-            Feature::Updates => level >= 1,
+            Feature::Updates | Feature::Watches => level >= 1,
         }
     }
 
@@ -31,6 +33,7 @@ impl Feature {
     pub fn refusal(self, obstacle: &str) -> StoreError {
         let operations = match self {
             Feature::Updates => "increments, touches and writes that keep the expiry",
+            Feature::Watches => "watches",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

@@ -26,6 +26,7 @@
 //! | `handler` | Decodes Thrift calls, and reports this node's metrics and health. |
 //! | `threads` | Runs the loops of the store's background threads. |
 //! | `store` | Creates the parts and connects them. |
+//! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
 //! | `reading`, `moving`, `restart` | Serve reads and listings, transfer keys between nodes, and restart from disk. |
 //! | `identity` | Refuses a second process of one node, and a copied data directory that would join by accident. |
 //! | `writing` | Forwards a write to its primary, assigns its version there, and deletes expired values. |
@@ -85,6 +86,7 @@ pub mod types;
 pub mod updates;
 #[doc(hidden)]
 pub mod versions;
+mod watching;
 #[doc(hidden)]
 pub mod wire;
 #[doc(hidden)]

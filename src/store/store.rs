@@ -30,6 +30,7 @@ use super::restart::Restart;
 use super::storage::Storage;
 use super::types::{Mutation, Refusal, call_deadline};
 use super::versions::Entry;
+use super::watching::Watches;
 use super::writing::expiry::Expiry;
 use super::writing::oneway_puts::OnewayPuts;
 use super::writing::primary::Primary;
@@ -63,6 +64,7 @@ pub struct Store {
     pub(super) fetcher: Arc<Fetcher>,
     pub(super) scanner: Scanner,
     pub(super) lister: Lister,
+    pub(super) watches: Watches,
     pub(super) members: Arc<Members>,
     pub(super) consensus: Arc<Consensus>,
     pub(super) exchange: StatusExchange,
@@ -91,11 +93,12 @@ impl Store {
         let primary = Primary::new(&view, &storage, &legacy, &lookup, &dedup, &coordinator);
         let writer = Writer::new(&view, &peers, &guard, &primary, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
+        let fetcher = Fetcher::new(&view, &storage, &guard, &lookup, &expiry);
         let members = Members::new(&view, &peers, &confirmations, &guard, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         Store {
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
-            fetcher: Fetcher::new(&view, &storage, &guard, &lookup, &expiry),
+            watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members),
@@ -118,6 +121,7 @@ impl Store {
             primary,
             writer,
             expiry,
+            fetcher,
             members,
             consensus,
         }

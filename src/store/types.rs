@@ -62,6 +62,19 @@ pub(super) const QUORUM_TIMEOUTS: Timeouts = Timeouts::of_millis(400, 400);
 /// The timeouts for calls that a primary answers only after calling the other replicas.
 pub(crate) const PRIMARY_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 3_000);
 
+/// The longest time for which a node keeps a long poll waiting. A watcher notices a node that hangs only when
+/// the reply is overdue, so a longer time would delay changes after a failover.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// The timeouts for long polls. The reply timeout is longer than [`MAX_WAIT`].
+pub(crate) const WAIT_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 7_000);
+
+/// Converts the time that a long poll may wait to its Thrift form. It rounds up, so that the poll does not end
+/// just before that time.
+pub(crate) fn wait_millis(time: Duration) -> i32 {
+    time.min(MAX_WAIT).as_micros().div_ceil(1_000) as i32
+}
+
 /// Converts the expiry time of a caller's value from this host's wall clock to an `Instant`.
 pub(crate) fn expiry_of(value: Option<&Value>) -> Option<Instant> {
     in_millis(value?.expires_at()?.saturating_sub(unix_millis()))

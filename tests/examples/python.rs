@@ -267,6 +267,11 @@ fn a_python_program_written_against_a2023ba_still_works() {
 }
 
 #[test]
+fn the_package_and_the_commands_watch_keys() {
+    package_passes("test_watches");
+}
+
+#[test]
 fn the_package_spreads_work() {
     package_passes("test_work");
 }

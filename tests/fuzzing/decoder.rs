@@ -20,7 +20,7 @@ pub trait Decoder {
 }
 
 /// The methods that have a number of their own.
-const METHODS: [&str; 43] = [
+const METHODS: [&str; 47] = [
     "ping",
     "service_type",
     "service_types",
@@ -55,6 +55,10 @@ const METHODS: [&str; 43] = [
     "pull_writes",
     "stats",
     "events",
+    "wait_for_change",
+    "wait_for_prefix",
+    "wait_as_owner",
+    "wait_for_commits",
     "list_keys",
     "health_probe",
     "health_examine",

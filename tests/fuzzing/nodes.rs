@@ -205,7 +205,18 @@ impl RunningStore {
         RunningStore {
             processor: MethodFilter {
                 processor: StoreSyncProcessor::new(handler.clone()),
-                excluded: &["die", "join", "remove", "add", "exchange", "ping_req"],
+                excluded: &[
+                    "die",
+                    "join",
+                    "remove",
+                    "add",
+                    "exchange",
+                    "ping_req",
+                    "wait_for_change",
+                    "wait_for_prefix",
+                    "wait_as_owner",
+                    "wait_for_commits",
+                ],
             },
             fast_path: handler.fast_path(),
             stop: Box::new(move || {
@@ -249,6 +260,10 @@ pub fn joiner() -> Box<dyn Decoder> {
         "update_many",
         "update_as_primary",
         "fetch_many",
+        "wait_for_change",
+        "wait_for_prefix",
+        "wait_as_owner",
+        "wait_for_commits",
         "list_keys",
         "write_as_primary",
         "recall_writes",

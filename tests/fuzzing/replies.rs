@@ -117,6 +117,8 @@ impl Replies {
             "write_many" => client.write_many(Vec::new()).map(drop),
             "fetch_many" => client.fetch_many(Vec::new()).map(drop),
             "topology" => client.topology().map(drop),
+            "wait_for_prefix" => client.wait_for_prefix(Vec::new(), Vec::new(), 0).map(drop),
+            "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),
             "scan" => client
                 .scan(0, Default::default(), Default::default(), true)

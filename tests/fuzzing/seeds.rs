@@ -7,10 +7,11 @@ use thrift::protocol::{
     TMessageType, TOutputProtocol, TSerializable, TType,
 };
 use thrifty_p2p::diststore::{
-    Copy, Cursor, KeyPage, KeyRange, KeyValue, ListedKey, NodeId, NodeStats, Page, Phase,
-    PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite, RecentWrites,
-    Refused, Rejection, ReplicateResult, Saved, ScannedKeys, ServerStats, StatusReply,
-    StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Write, WriteId, WriteResult,
+    ChangedKeys, CommittedKeys, Copy, Cursor, KeyPage, KeyRange, KeyValue, ListedKey, NodeId,
+    NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus,
+    RecentWrite, RecentWrites, Refused, Rejection, ReplicateResult, Saved, ScannedKeys,
+    ServerStats, StatusReply, StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind,
+    Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient,
@@ -240,6 +241,12 @@ fn requests() -> Vec<Seed> {
         }),
         request("fetch_many", |c| c.fetch_many(vec![key(), Vec::new()])),
         request("list_keys", |c| c.list_keys(key(), key(), 10)),
+        request("wait_for_change", |c| c.wait_for_change(key(), 7, 0)),
+        request("wait_for_prefix", |c| {
+            c.wait_for_prefix(key(), vec![7; 16], 0)
+        }),
+        request("wait_as_owner", |c| c.wait_as_owner(key(), 7, 0)),
+        request("wait_for_commits", |c| c.wait_for_commits(key(), 7, 7)),
         request("topology", |c| c.topology()),
         request("scan", |c| {
             let range = KeyRange::new(key(), key(), value());
@@ -450,6 +457,14 @@ fn replies() -> Vec<Seed> {
                 vec![process(9900)],
                 "diststore.Store/7".to_owned(),
             ),
+        ),
+        record(
+            "wait_for_prefix",
+            &ChangedKeys::new(vec![b"key".to_vec()], vec![7; 16], true, UNIX_MILLIS),
+        ),
+        record(
+            "wait_for_commits",
+            &CommittedKeys::new(vec![b"key".to_vec()], 7, 7, true, PLACEMENT_ID),
         ),
         record("list_keys", &KeyPage::new(vec![listed()], b"kez".to_vec())),
         record(

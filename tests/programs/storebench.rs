@@ -314,6 +314,12 @@ fn etcd_is_measured_in_turn_with_the_store_by_values_of_every_size() {
         }
         assert!(json["comparisons"]["store / etcd"]["p99"]["median"].is_number());
     }
+    for scope in ["key", "prefix"] {
+        let watch = ["--watch", scope, "--etcd", &etcd.at];
+        let json = json(&node, &[&SHORT[..], &watch].concat());
+        assert!(calls_and_keys(&json)[0] > 0.0, "{json}");
+        assert!(json["comparisons"]["store / etcd"]["p99"]["median"].is_number());
+    }
     // More than etcd accepts in a request.
     let refused = storebench(&node, &[&SHORT[..], &mixed, &["2000000"]].concat());
     assert_eq!(ended(&refused).0, Some(4));

@@ -92,7 +92,7 @@ fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other()
 }
 
 #[test]
-fn updates_are_refused_and_change_nothing_until_the_old_node_has_left() {
+fn updates_and_watches_are_refused_and_change_nothing_until_the_old_node_has_left() {
     let Some(old) = released() else { return };
     let options = ["--port=0", "--bootstrap", "--replicas=1"];
     let first = start(today().join("storeserver"), &options);
@@ -107,6 +107,8 @@ fn updates_are_refused_and_change_nothing_until_the_old_node_has_left() {
             client.increment(&key, 1, None).unwrap_err(),
             client.touch(&key, None).unwrap_err(),
             client.put_keeping_ttl(&key, b"8").unwrap_err(),
+            ring.watch(&key).next().unwrap().unwrap_err(),
+            ring.watch_prefix(&key).next().unwrap().unwrap_err(),
             ring.increment(&key, 1, None).unwrap_err(),
         ];
         for error in errors {

@@ -6,9 +6,11 @@
 //! * What a listing or an unmet condition tells of a key was true at some moment of the call.
 //! * A value with a time to live goes once, and neither early nor late.
 //! * A version names one value.
+//! * A watch yields only what a read could have returned since it yielded the previous state of the key.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
+use std::ops::Range;
 use std::time::Duration;
 
 use log::debug;
@@ -135,6 +137,15 @@ impl Judge {
             );
             self.record(key, start, Kind::Read(value), true);
         }
+    }
+
+    /// Records a state that a watch has read at some moment of `time`.
+    pub fn watched(&self, key: &str, time: Range<Duration>, value: Option<u64>, version: i64) {
+        value.inspect(|value| self.name(key, version, *value));
+        let mut records = self.of(key);
+        writeln!(records.calls, "{time:?} {key}: a watch yields {value:?}").unwrap();
+        let read = operation(time.start, Some(time.end), Kind::Read(value));
+        records.operations.push(read);
     }
 
     fn saw(&self, key: &str, start: Duration, version: i64) {

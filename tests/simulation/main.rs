@@ -9,6 +9,7 @@
 //! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
 //! | `counters` | what increments were told, and whether each counts once |
+//! | `watcher` | a client that watches a key or a prefix |
 //! | `meter` | steady clients that measure the rate at which nodes serve |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
@@ -40,4 +41,5 @@ mod run;
 mod scenarios;
 mod scene;
 mod story;
+mod watcher;
 mod workload;

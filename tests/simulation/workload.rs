@@ -20,6 +20,7 @@ use crate::counters::Counters;
 use crate::judge::{Judge, bytes_of, value_of};
 use crate::kernel::{self, Host, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::linearizable::Kind;
+use crate::watcher::{Watched, Watcher};
 
 /// The hosts of the clients.
 pub const CLIENTS: [Host; 4] = [101, 102, 103, 104];
@@ -39,6 +40,7 @@ pub struct Workload(Arc<Shared>);
 struct Shared {
     judge: Judge,
     counters: Counters,
+    watchers: Mutex<Vec<Watcher>>,
     /// The nodes that new clients know.
     nodes: Mutex<Vec<Host>>,
     /// Client processes that have not ended.
@@ -83,6 +85,14 @@ impl Workload {
 
     pub fn judge(&self) -> &Judge {
         &self.0.judge
+    }
+
+    /// Starts watchers of a key and of a prefix, which run until the end.
+    pub fn start_watchers(&self) {
+        let key = Watched::Key(any(&["hot0", "hot1", LEASE]).into());
+        let prefix = Watched::Prefix(any(&["hot", "cold", "cold", LEASE]).into());
+        let watchers = [key, prefix].map(|watched| Watcher::start(self.any_node(), watched));
+        self.0.watchers.lock().unwrap().extend(watchers);
     }
 
     /// New clients call the nodes that run now.
@@ -134,6 +144,10 @@ impl Workload {
         );
         cluster.settle();
         sleep(ms(MAX_TTL as u64) + self.0.skew.min(ms(1_000)));
+        let watchers = std::mem::take(&mut *self.0.watchers.lock().unwrap());
+        for watcher in watchers {
+            watcher.finish(self.judge(), cluster.running()[0]);
+        }
         info!("reads all keys");
         let (judge, clients) = (
             self.judge(),

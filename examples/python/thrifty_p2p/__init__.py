@@ -9,8 +9,8 @@
 membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
 
 The modules, from the bottom up, are errors, address, keys, ring, share, parallel, tls, connection and peers.
-The clients (network, router, status, store) and the node (server, service) build on them. `gen` holds the
-generated Thrift stubs.
+The clients (network, router, watches, status, store) and the node (server, service) build on them. `gen`
+holds the generated Thrift stubs.
 """
 
 from .errors import Conflict, Error, RefusalKind, Refused, Unavailable
@@ -18,10 +18,11 @@ from .network import Event, Network
 from .ring import Ring
 from .service import Node
 from .status import NodeStatus, Status
-from .store import Entry, ListedKey, Page, Store
+from .store import Change, Entry, ListedKey, Page, Store
 from .tls import Tls
 
 __all__ = [
+    "Change",
     "Conflict",
     "Entry",
     "Error",

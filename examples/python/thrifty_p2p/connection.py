@@ -151,7 +151,8 @@ class WatchedStream(Stream):
         return True
 
     def _block_for(self, timeout: float) -> None:
-        timeout = min(timeout, self._interval)
+        if self._should_leave:
+            timeout = min(timeout, self._interval)
         if timeout != self.socket.gettimeout():
             self.socket.settimeout(timeout)
 

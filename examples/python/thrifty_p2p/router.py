@@ -10,6 +10,7 @@ advertise. The router then *relays*: it sends every call to the node that answer
 
 from __future__ import annotations
 
+import math
 import os
 import struct
 from collections.abc import Callable, Iterable
@@ -17,9 +18,9 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from .address import name_of
-from .connection import CallFailed, Connection, now
+from .connection import CallFailed, Connection, is_unknown_method, now
 from .errors import Error, RefusalKind, Refused, Unavailable, refusal_kind
-from .gen.diststore import ttypes
+from .gen.diststore import Store, ttypes
 from .peers import QUESTION_TIMEOUT, RELAY_TIME, Peers, pause
 from .ring import Ring
 
@@ -27,6 +28,12 @@ ATTEMPT_TIMEOUT = 5.0  # seconds; longer than the cluster needs to detect a node
 DETECTION = 4.0  # that detection with a margin; a node that forwards a call may not answer sooner
 UPLOAD_SPEED = 64 * 1024  # bytes per second; an attempt gets extra time to send its bytes at this speed
 TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
+MAX_WAIT = 5.0  # seconds; the longest time for which a node keeps a long poll waiting
+WAIT_MARGIN = 2.0  # seconds after which the reply to a long poll is overdue
+NO_WATCHES = (
+    "watches are not supported while the cluster has legacy nodes or nodes of an older release; upgrade all "
+    "nodes first"
+)
 
 T = TypeVar("T")
 Send = Callable[[Connection, list[ttypes.Write]], list[ttypes.WriteResult]]
@@ -110,6 +117,35 @@ class Router:
             # A definite refusal must not hide a write that may have taken effect.
             raise max(errors, key=lambda error: (error.may_have_taken_effect, isinstance(error, Unavailable)))
         return results
+
+    def long_poll(self, key: bytes, until: float, poll: Callable[[Store.Client, int], T]) -> T:
+        """Makes a call that may wait until the time `until`, at the primary of `key` if possible.
+
+        `poll` gets the milliseconds for which the node may wait. The node is not probed during the call,
+        because a late reply is no sign that it hangs.
+        """
+
+        def attempt(wait: float, node: Connection) -> T:
+            return poll(node.stub, math.ceil(wait * 1000))
+
+        deadline = None
+        while True:
+            (name,) = self._by_node([key], [0], True, deadline or now() + self._timeout)
+            wait = min(max(until - now(), 0.0), MAX_WAIT)
+            call = partial(at_serving_node, partial(attempt, wait))
+            try:
+                return self._peers.call(name, call, wait + WAIT_MARGIN, may_leave=False)
+            except (CallFailed, Refused) as e:
+                if isinstance(e, Refused) and e.kind is not RefusalKind.UNAVAILABLE:
+                    raise
+                if is_unknown_method(e.__cause__):
+                    raise Refused(NO_WATCHES, kind=RefusalKind.UNSUPPORTED) from None
+                self._stale_at, deadline = 0.0, deadline or now() + self._timeout
+                if now() >= deadline:
+                    raise Unavailable(f"no result within {self._timeout:g} s: {e}") from None
+                if isinstance(e, CallFailed) and not e.was_connected:
+                    self._peers.relay_if_hidden(name, deadline)
+            pause()
 
     def _until_done(
         self,

@@ -8,12 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from itertools import starmap
 from typing import Generic, Literal, TypeVar, cast, overload
 
-from . import status, updates
+from . import status, updates, watches
 from .connection import MAX_VALUE, now
 from .errors import Conflict
-from .gen.diststore.ttypes import Update, UpdateKind, Write, WriteResult
+from .gen.diststore.ttypes import ReadResult, Update, UpdateKind, Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
 from .network import MAX_TIMEOUT, Network
 from .peers import STORE
@@ -43,6 +44,16 @@ class Entry(Generic[V]):
     value: V | None
     version: int  # unique among all values that the key ever has, or 0 if the key has no value
     expires_at: float | None  # in seconds since 1970, or None if the value does not expire
+
+
+@dataclass(frozen=True)
+class Change(Generic[V]):
+    """The new state of a key that starts with a watched prefix. The other fields are as in `Entry`."""
+
+    key: V
+    value: V | None  # None if the key has been deleted or has expired
+    version: int
+    expires_at: float | None
 
 
 @dataclass(frozen=True)
@@ -136,11 +147,49 @@ class Store(Network, Generic[V]):
 
     def read(self, key: Key) -> Entry[V]:
         """Returns the value of a key with its version, which a later write can pass as `if_version`."""
-        found = self._router.read([_key(key)])[0]
-        if found.value is None:
-            return Entry(None, 0, None)
-        expires_at = found.expires_at and found.expires_at / 1000
-        return Entry(self._value_of(key, found.value), found.version, expires_at)
+        return self._entry(key, self._router.read([_key(key)])[0])
+
+    def wait_for_change(self, key: Key, version: int, timeout: float | None = None) -> Entry[V]:
+        """Waits until the version of a key differs from `version`, and then returns what `read` would.
+
+        Use `version=0` to wait until the key has a value. If the result still has `version`, then `timeout`
+        seconds have passed without a change. During a failover, the call can take longer than `timeout`.
+        """
+        _check_version("version", version)
+        found = watches.wait_for_change(self._router, _key(key), version, watches.deadline_after(timeout))
+        return self._entry(key, found)
+
+    def watch(self, key: Key, *, timeout: float | None = None) -> Iterator[Entry[V]]:
+        """Yields the state of a key, and then each new state. `value` is None while the key has no value.
+
+        States in between may be skipped, but the latest state always arrives. The iterator keeps trying while
+        the cluster cannot be reached. It ends `timeout` seconds after this call, or never if that is None.
+        """
+        states = watches.watch_key(self._router, _key(key), watches.deadline_after(timeout))
+        return (self._entry(key, found) for found in states)
+
+    def watch_prefix(self, prefix: Key = b"", *, timeout: float | None = None) -> Iterator[Change[V]]:
+        """Yields every key that starts with `prefix`, and then each change of such a key, as `watch` does.
+
+        The changes of different keys may arrive in another order than they were made.
+        """
+        checked = _checked(prefix, "prefix", MAX_KEY)
+
+        def listing() -> Iterator[tuple[bytes, int]]:
+            return ((as_bytes(listed.key), listed.version) for listed in self._listed(checked))
+
+        def read(keys: Iterable[bytes]) -> watches.Pairs:
+            batch = next(_batches(keys, len, ITEMS), [])
+            return zip(batch, self._router.read(batch)) if batch else []
+
+        def change(key: bytes, found: ReadResult) -> Change[V]:
+            entry = self._entry(key, found)
+            return Change(
+                self._returned(key, "surrogateescape"), entry.value, entry.version, entry.expires_at
+            )
+
+        follower = watches.PrefixWatch(self._router, checked, listing, read)
+        return starmap(change, follower.changes(watches.deadline_after(timeout)))
 
     def put(
         self,
@@ -221,7 +270,7 @@ class Store(Network, Generic[V]):
 
         A key that has a value for the whole duration of the listing is yielded exactly once.
         """
-        return self._keys(_checked(prefix, "prefix", MAX_KEY))
+        return (listed.key for listed in self._listed(_checked(prefix, "prefix", MAX_KEY)))
 
     def items(self, prefix: Key = b"") -> Iterator[tuple[V, V]]:
         """Yields a (key, value) tuple for each key that starts with `prefix`, in the same order as `keys`."""
@@ -253,12 +302,18 @@ class Store(Network, Generic[V]):
         """Queries all nodes and reports whether every key is fully replicated."""
         return status.ask(self._peers, self.members())
 
-    def _keys(self, prefix: bytes) -> Iterator[V]:
+    def _listed(self, prefix: bytes) -> Iterator[ListedKey[V]]:
         cursor: bytes | None = b""
         while cursor is not None:
             page = self.page(prefix, cursor)
-            yield from (listed.key for listed in page.keys)
+            yield from page.keys
             cursor = page.cursor
+
+    def _entry(self, key: Key, found: ReadResult) -> Entry[V]:
+        if found.value is None:
+            return Entry(None, 0, None)
+        expires_at = found.expires_at and found.expires_at / 1000
+        return Entry(self._value_of(key, found.value), found.version, expires_at)
 
     def _value_of(self, key: Key, data: bytes) -> V:
         try:
@@ -272,10 +327,8 @@ class Store(Network, Generic[V]):
         return cast("V", returned)
 
     def _write(self, write: Write, if_version: int | None, kind: int | None = None) -> WriteResult:
-        if if_version is not None and type(if_version) is not int:
-            raise TypeError(f"if_version must be an int, not {type(if_version).__name__}")
-        if not 0 <= (if_version or 0) < 2**63:
-            raise ValueError(f"if_version must be between 0 and 2**63 - 1, not {if_version}")
+        if if_version is not None:
+            _check_version("if_version", if_version)
         write.if_version = if_version
         if kind is None:
             result = self._router.write([write])[0]
@@ -321,6 +374,13 @@ def _key(key: Key) -> bytes:
 
 def _value(value: Value) -> bytes:
     return _checked(value, "value", MAX_VALUE)
+
+
+def _check_version(name: str, version: int) -> None:
+    if type(version) is not int:
+        raise TypeError(f"{name} must be an int, not {type(version).__name__}")
+    if not 0 <= version < 2**63:
+        raise ValueError(f"{name} must be between 0 and 2**63 - 1, not {version}")
 
 
 def _millis(ttl: float | timedelta | None) -> int | None:

@@ -11,9 +11,11 @@ use thrifty_p2p::location::Location;
 use self::grpc::GrpcConnection;
 use crate::connection::{Answer, Connection, Opened, check_size, open};
 use crate::keys::KeyBytes;
+use crate::watch::{Deliver, Scope};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The field numbers in `Range` and `Put` requests.
 const KEY: u8 = 1;
@@ -22,6 +24,14 @@ const VALUE: u8 = 2;
 /// The field numbers of the pairs in a `Range` reply, and of the value within a pair.
 const PAIRS: u8 = 2;
 const PAIR_VALUE: u8 = 5;
+
+/// The field numbers of the request that creates a watch, and of the end of its range of keys.
+const CREATE: u8 = 1;
+const RANGE_END: u8 = 2;
+
+/// The field numbers of the events in a `Watch` reply, and of the pair within an event.
+const EVENTS: u8 = 11;
+const EVENT_PAIR: u8 = 2;
 
 /// The wire types, which are stored in the low bits of a tag.
 const VARINT: u8 = 0;
@@ -61,6 +71,33 @@ impl Connection for Etcd {
         }
         Ok(keys.len())
     }
+}
+
+/// Watches `key`, and delivers the value of each reply. The first reply confirms the watch and has no value.
+///
+/// # Errors
+/// Fails if the member cannot be reached, or if it sends nothing for as long as a reply may take.
+pub fn watch(
+    server: &Location,
+    key: &KeyBytes,
+    scope: Scope,
+    deliver: Deliver<'_>,
+) -> Result<(), Error> {
+    let mut request = field(KEY, key);
+    if scope == Scope::Prefix {
+        // The key ends with a digit, so its last byte cannot overflow.
+        let mut end = *key;
+        end[key.len() - 1] += 1;
+        request.extend(field(RANGE_END, &end));
+    }
+    let on_reply = |reply: &[u8]| {
+        let pair = find(EVENTS, reply).and_then(|event| find(EVENT_PAIR, event));
+        let value = pair.and_then(|pair| find(PAIR_VALUE, pair));
+        deliver(value.unwrap_or_default().to_vec())
+    };
+    let followed =
+        GrpcConnection::new(open(server)?).follow(WATCH, &field(CREATE, &request), on_reply);
+    followed.map_err(|e| Error::Unreachable(server.clone(), e))
 }
 
 /// Encodes a field that contains bytes.

@@ -13,6 +13,7 @@ mod output;
 mod raw_store;
 mod report;
 mod store;
+mod watch;
 mod worker;
 mod workload;
 
@@ -31,6 +32,7 @@ use options::Options;
 use output::Output;
 use report::Report;
 use store::Store;
+use watch::{Scope, Watched};
 use worker::IS_STOPPED;
 
 fn main() -> ExitCode {
@@ -71,6 +73,9 @@ fn contenders<'a>(
     store: &'a Store<'_>,
     echo: Option<&'a EchoServer>,
 ) -> Vec<Contender<'a>> {
+    if let Some(scope) = options.watch {
+        return watched_contenders(options, store, scope);
+    }
     let mut contenders = vec![Contender::new("store", true, || store.connect())];
     contenders.extend(options.idle_connections.map(|idle_connections| Contender {
         idle_connections,
@@ -91,6 +96,28 @@ fn contenders<'a>(
     let sizes = store.read_sizes();
     let echo = echo.map(|server| Contender::new("echo", false, move || server.connect(sizes)));
     contenders.extend(echo);
+    contenders
+}
+
+/// Returns the servers whose watches are measured.
+fn watched_contenders<'a>(
+    options: &'a Options,
+    store: &'a Store<'_>,
+    scope: Scope,
+) -> Vec<Contender<'a>> {
+    let mut contenders = vec![Contender::new("store", false, move || {
+        store.connect_watched(scope)
+    })];
+    if let Some(server) = &options.etcd {
+        contenders.push(Contender::new("etcd", false, move || {
+            let watched = server.clone();
+            Watched::start(
+                Etcd::connect(server)?,
+                &options.workload,
+                move |key, deliver| etcd::watch(&watched, &key, scope, deliver),
+            )
+        }));
+    }
     contenders
 }
 

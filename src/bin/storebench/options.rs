@@ -6,6 +6,7 @@ use clap::{Parser, ValueEnum};
 use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::location::Location;
 
+use crate::watch::Scope;
 use crate::workload::{RunLength, Workload, from_1_to};
 
 /// The end of `--help`: an example and the exit statuses.
@@ -58,6 +59,16 @@ pub struct Options {
     /// when you measure one.
     #[arg(long, conflicts_with_all = ["batch", "routing"])]
     pub legacy: bool,
+
+    /// Measure how long a change takes to reach a watcher, instead of reads and writes
+    ///
+    /// Each connection writes a key of its own, which another thread watches. The time runs from the start of
+    /// a write until the write is acknowledged and the watcher has the value. Use --connections 1 for the
+    /// delay in an otherwise idle store. Of the other servers, only etcd can be compared.
+    #[arg(long, value_name = "WHAT", value_enum, conflicts_with_all = [
+        "batch", "read_ratio", "legacy", "load_only", "idle_connections", "baseline", "redis", "memcached",
+    ])]
+    pub watch: Option<Scope>,
 
     /// Only write the keys, and leave them in the store
     #[arg(long)]

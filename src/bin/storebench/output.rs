@@ -99,6 +99,7 @@ fn settings(options: &Options, store: &Store<'_>) -> Value {
         "request_size": request,
         "reply_size": reply,
         "redis_wait": options.redis_wait(),
+        "watch": options.watch.map(|scope| format!("{scope:?}").to_lowercase()),
         "warm_up": options.warm_up,
     })
 }

@@ -14,6 +14,7 @@ use crate::connection::{Answer, Connection, Opened, check_size};
 use crate::keys::KeyBytes;
 use crate::options::{Options, Routing};
 use crate::raw_store::RawStore;
+use crate::watch::{Scope, Watched, watch_store};
 
 /// The store under test, and the way in which the benchmark calls it.
 pub struct Store<'a> {
@@ -55,6 +56,22 @@ impl Store<'_> {
             _ if options.workload.batch > 1 || dialer.has_identity() => Box::new(generated()?),
             _ => return RawStore::connect(peer),
         })
+    }
+
+    /// Opens a connection that writes like [`connect`](Store::connect), and waits until a watcher has the value.
+    ///
+    /// # Errors
+    /// The peer cannot be called, or it refuses the watch.
+    pub fn connect_watched(&self, scope: Scope) -> Opened {
+        let client = RingClient::of(self.dialer.clone(), &self.peer)?;
+        Watched::start(
+            self.connect()?,
+            &self.options.workload,
+            move |key, deliver| {
+                client.put(&key, b"")?;
+                watch_store(&client, &key, scope, deliver)
+            },
+        )
     }
 
     /// Returns the names of the Thrift methods that are used for reading and for writing.

@@ -10,6 +10,7 @@ use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::request::{WriteReply, WriteRequest};
+use crate::store::storage::key_log::Place;
 use crate::store::types::{call_deadline, ttl_of};
 use crate::store::wire::{
     NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
@@ -168,8 +169,26 @@ impl StoreSyncHandler for StoreHandler {
         Ok(self.lister.list_keys(&prefix, &cursor, limit)?)
     }
 
+    fn handle_wait_for_change(
+        &self,
+        key: Vec<u8>,
+        version: i64,
+        timeout: i32,
+    ) -> thrift::Result<wire::ReadResult> {
+        Ok(self.watches.wait_for_change(&key, version, timeout)?)
+    }
+
+    fn handle_wait_for_prefix(
+        &self,
+        prefix: Vec<u8>,
+        cursor: Vec<u8>,
+        timeout: i32,
+    ) -> thrift::Result<wire::ChangedKeys> {
+        Ok(self.watches.wait_for_prefix(&prefix, &cursor, timeout)?)
+    }
+
     fn handle_topology(&self) -> thrift::Result<wire::Topology> {
-        self.guard.admit_call()?;
+        self.guard.check_serving()?;
         let routing = self.view.routing();
         if !routing.is_serving() {
             return Err(refused("this node has not joined its cluster yet"));
@@ -258,6 +277,26 @@ impl StoreSyncHandler for StoreHandler {
             Some(held) => Ok(held.into_iter().map(to_read_result).collect()),
             None => Err(refused(NOT_AN_OWNER)),
         }
+    }
+
+    fn handle_wait_as_owner(
+        &self,
+        key: Vec<u8>,
+        version: i64,
+        timeout: i32,
+    ) -> thrift::Result<wire::ReadResult> {
+        Ok(self.watches.wait_as_replica(&key, version, timeout)?)
+    }
+
+    fn handle_wait_for_commits(
+        &self,
+        prefix: Vec<u8>,
+        log: i64,
+        position: i64,
+    ) -> thrift::Result<wire::CommittedKeys> {
+        Ok(self
+            .watches
+            .wait_for_commits(&prefix, Place { log, position })?)
     }
 
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {

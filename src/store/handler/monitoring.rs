@@ -87,6 +87,7 @@ impl Source for VisibleStore {
         metrics.add("store_sent_keys", store.source.sent.load(Relaxed));
         metrics.add("store_superseded_keys", store.losses.total());
         metrics.add("store_retries", store.view.retries.load(Relaxed));
+        metrics.add("store_watch_calls", store.watches.waiting_calls());
         if let Some(disk) = store.storage.disk().stats() {
             metrics.add("store_disk_syncs", disk.syncs);
             metrics.add("store_disk_sync_seconds", disk.sync_nanos as f64 / 1e9);

@@ -77,6 +77,12 @@ impl PartitionGuard {
     /// the cluster from disk.
     pub fn admit_call(&self) -> Result<(), StoreError> {
         self.throttle.record_call();
+        self.check_serving()
+    }
+
+    /// Works like [`admit_call`](PartitionGuard::admit_call), but does not count the call. It is for the calls
+    /// that idle clients repeat, which must not slow down a rebalance.
+    pub fn check_serving(&self) -> Result<(), StoreError> {
         if self.view.node.is_out_of_service() {
             let fault = self.view.node.fault().unwrap_or_default();
             let reason = format!("this node is out of service, because {fault}; try another node");

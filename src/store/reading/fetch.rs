@@ -59,6 +59,13 @@ impl Fetcher {
         Ok(entry)
     }
 
+    /// Works like [`fetch_until`](Fetcher::fetch_until), but does not count as a call, because an idle watcher
+    /// does not keep the node busy.
+    pub fn fetch_for_watcher(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+        let entries = self.read_unexpired(&[Key::new(key)], call_deadline())?;
+        Ok(entries.into_iter().next().flatten())
+    }
+
     /// Returns the route for a direct read of `key`. If the route is `Unavailable`, the caller must use
     /// [`fetch_until`](Fetcher::fetch_until) instead.
     pub fn direct_route(&self, key: Key<'_>) -> ReadRoute {
@@ -139,6 +146,15 @@ impl Fetcher {
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         self.guard.admit_call()?;
+        self.read_unexpired(keys, deadline)
+    }
+
+    /// Works like [`read_for_client`](Fetcher::read_for_client) for a call that has already been admitted.
+    fn read_unexpired(
+        &self,
+        keys: &[Key<'_>],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         let mut entries = self.lookup.read_latest(keys, deadline, true)?;
         // An expired value is deleted instead of just being hidden. Otherwise a node with a slower clock could
         // return the value after this node has reported it as missing.

@@ -282,6 +282,7 @@ impl Coordinator {
             self.dedup.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
         }
+        self.storage.hints.on_committed(key.bytes);
         // The results are cached while the key is still locked, so that the next attempt of a write finds
         // its result and is not executed again.
         let now = self.view.clock_ms();

@@ -212,6 +212,8 @@ impl ReplicaReceiver {
             if !was_added {
                 self.storage.table.finish(key, version);
             }
+            // During a rebalance, this node may serve the key's reads while another node is its primary.
+            self.storage.hints.on_stored(key.bytes);
         }
         // This node may have begun its own write of the key since the first check, too early to see the entry
         // that was just stored. Checking again ensures that at least one of the two writes notices the other.

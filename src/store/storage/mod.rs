@@ -3,7 +3,9 @@
 //! Storage never talks to other nodes, and it calls only `table` and `durable`. When it gets two entries of
 //! the same key, it keeps the entry with the larger version, in whichever order they arrive.
 
+pub(super) mod hints;
 pub(super) mod key_locks;
+pub(super) mod key_log;
 pub(super) mod memory;
 pub mod pending_writes;
 
@@ -11,6 +13,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use arc_swap::ArcSwapOption;
 
+use self::hints::Hints;
 use self::key_locks::KeyLocks;
 use self::memory::MemoryBudget;
 use self::pending_writes::PendingWrites;
@@ -33,6 +36,8 @@ pub(crate) struct Storage {
     pub locks: KeyLocks,
     /// The writes that other nodes have replicated to this node and that must not be read yet.
     pub pending: PendingWrites,
+    /// The keys and prefixes whose watchers must hear of writes.
+    pub hints: Hints,
     /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Table>,
     pub limits: StoreLimits,

@@ -38,3 +38,4 @@ mod stalls;
 mod unfinished;
 mod updates;
 mod waits;
+mod watches;

@@ -137,6 +137,10 @@ fn run_episodes(seed: u64, options: &str, faults: &[Fault]) -> Scenario {
         replicas,
         hit: Vec::new(),
     };
+    // The reads of a watcher commit pending writes early, which could hide a bug. Some seeds therefore have none.
+    if seed % 2 == 1 {
+        scenario.workload.start_watchers();
+    }
     while now() < last_episode {
         for _ in 0..=below(4) {
             scenario.strike(any(faults));

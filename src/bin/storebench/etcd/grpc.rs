@@ -1,7 +1,7 @@
 //! `GrpcConnection`: a blocking client of a gRPC server, over HTTP/2 without TLS.
 //!
-//! The client makes one call at a time, each with one request and one reply, so it needs only a small part of
-//! HTTP/2 (RFC 9113). Request headers are written without compression. Reply headers are skipped, because a
+//! The client makes one call at a time, each with one request, so it needs only a small part of HTTP/2
+//! (RFC 9113). Request headers are written without compression. Reply headers are skipped, because a
 //! failed call can be recognized by the absence of a reply message.
 
 use std::io::{self, BufReader, Read, Write};
@@ -79,12 +79,7 @@ impl GrpcConnection {
             self.grant(self.received);
             self.received = 0;
         }
-        self.id += 2;
-        self.stream_window = self.initial_window;
-        self.add_frame(HEADERS, END_HEADERS, self.id, &headers(path));
-        // A message is preceded by a compression flag, which is 0 here, and by its length.
-        let length = (message.len() as u32).to_be_bytes();
-        let request = [&[0][..], &length, message].concat();
+        let request = self.begin(path, message);
         let mut unsent = &request[..];
         let mut reply = Vec::new();
         let mut is_answered = false;
@@ -98,6 +93,50 @@ impl GrpcConnection {
             return Err(io::Error::other("the server refused the call"));
         }
         Ok(reply.split_off(5))
+    }
+
+    /// Calls a method that replies with a stream of messages, and passes each to `on_reply` until that returns
+    /// false. The request must fit into the initial window.
+    ///
+    /// # Errors
+    /// As for [`call`](GrpcConnection::call). Also fails if the server ends the stream.
+    pub fn follow(
+        mut self,
+        path: &str,
+        message: &[u8],
+        on_reply: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let request = self.begin(path, message);
+        self.send(&request)?;
+        let mut replies = Vec::new();
+        while !self.receive(&mut replies)? {
+            while let Some(length) = replies.get(1..5).map(number)
+                && let Some(reply) = replies.get(5..5 + length as usize)
+            {
+                if !on_reply(reply) {
+                    return Ok(());
+                }
+                replies.drain(..5 + length as usize);
+            }
+            if self.received > REPLY_WINDOW / 2 {
+                self.add_frame(WINDOW_UPDATE, 0, self.id, &self.received.to_be_bytes());
+                self.grant(self.received);
+                self.received = 0;
+            }
+            // No further request follows that could carry the acknowledgements.
+            self.send(&[])?;
+        }
+        Err(io::Error::other("the server ended the call"))
+    }
+
+    /// Opens a stream for a call, and returns the bytes of its request.
+    fn begin(&mut self, path: &str, message: &[u8]) -> Vec<u8> {
+        self.id += 2;
+        self.stream_window = self.initial_window;
+        self.add_frame(HEADERS, END_HEADERS, self.id, &headers(path));
+        // A message is preceded by a compression flag, which is 0 here, and by its length.
+        let length = (message.len() as u32).to_be_bytes();
+        [&[0][..], &length, message].concat()
     }
 
     /// Sends as much of a request as the server accepts now. Returns the rest.

@@ -187,6 +187,41 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def wait_for_change(self, key, version, timeout):
+        """
+        Reads a key like `fetch`, but first waits until its version differs from `version`. For this
+        comparison, a key without a value has version 0. A deletion and an expiry count as changes.
+
+        The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
+        returns early when the members change. Call it again if the version is still the same. This
+        method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+        as OVER_LIMIT if the node has too many watchers.
+
+        Parameters:
+         - key
+         - version
+         - timeout
+
+        """
+        pass
+
+    def wait_for_prefix(self, prefix, cursor, timeout):
+        """
+        Waits until a key that starts with `prefix` may have changed, with the same `timeout` as above.
+        Pass an empty cursor at first, and the cursor of the previous reply after that. Stay with one
+        node if you can, because another node answers with `must_list`.
+
+        An expiry is reported once the expired value is deleted. To learn of it sooner, read the key
+        when `ChangedKeys.date` has reached its expiry time.
+
+        Parameters:
+         - prefix
+         - cursor
+         - timeout
+
+        """
+        pass
+
     def topology(self):
         """
         Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
@@ -298,6 +333,31 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         Parameters:
          - keys
          - placement_id
+
+        """
+        pass
+
+    def wait_as_owner(self, key, version, timeout):
+        """
+        A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+
+        Parameters:
+         - key
+         - version
+         - timeout
+
+        """
+        pass
+
+    def wait_for_commits(self, prefix, log, position):
+        """
+        Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
+        node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
+
+        Parameters:
+         - prefix
+         - log
+         - position
 
         """
         pass
@@ -884,6 +944,97 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "list_keys failed: unknown result")
 
+    def wait_for_change(self, key, version, timeout):
+        """
+        Reads a key like `fetch`, but first waits until its version differs from `version`. For this
+        comparison, a key without a value has version 0. A deletion and an expiry count as changes.
+
+        The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
+        returns early when the members change. Call it again if the version is still the same. This
+        method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+        as OVER_LIMIT if the node has too many watchers.
+
+        Parameters:
+         - key
+         - version
+         - timeout
+
+        """
+        self.send_wait_for_change(key, version, timeout)
+        return self.recv_wait_for_change()
+
+    def send_wait_for_change(self, key, version, timeout):
+        self._oprot.writeMessageBegin('wait_for_change', TMessageType.CALL, self._seqid)
+        args = wait_for_change_args()
+        args.key = key
+        args.version = version
+        args.timeout = timeout
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_wait_for_change(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = wait_for_change_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "wait_for_change failed: unknown result")
+
+    def wait_for_prefix(self, prefix, cursor, timeout):
+        """
+        Waits until a key that starts with `prefix` may have changed, with the same `timeout` as above.
+        Pass an empty cursor at first, and the cursor of the previous reply after that. Stay with one
+        node if you can, because another node answers with `must_list`.
+
+        An expiry is reported once the expired value is deleted. To learn of it sooner, read the key
+        when `ChangedKeys.date` has reached its expiry time.
+
+        Parameters:
+         - prefix
+         - cursor
+         - timeout
+
+        """
+        self.send_wait_for_prefix(prefix, cursor, timeout)
+        return self.recv_wait_for_prefix()
+
+    def send_wait_for_prefix(self, prefix, cursor, timeout):
+        self._oprot.writeMessageBegin('wait_for_prefix', TMessageType.CALL, self._seqid)
+        args = wait_for_prefix_args()
+        args.prefix = prefix
+        args.cursor = cursor
+        args.timeout = timeout
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_wait_for_prefix(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = wait_for_prefix_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "wait_for_prefix failed: unknown result")
+
     def topology(self):
         """
         Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
@@ -1262,6 +1413,87 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "fetch_as_owner failed: unknown result")
 
+    def wait_as_owner(self, key, version, timeout):
+        """
+        A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+
+        Parameters:
+         - key
+         - version
+         - timeout
+
+        """
+        self.send_wait_as_owner(key, version, timeout)
+        return self.recv_wait_as_owner()
+
+    def send_wait_as_owner(self, key, version, timeout):
+        self._oprot.writeMessageBegin('wait_as_owner', TMessageType.CALL, self._seqid)
+        args = wait_as_owner_args()
+        args.key = key
+        args.version = version
+        args.timeout = timeout
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_wait_as_owner(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = wait_as_owner_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "wait_as_owner failed: unknown result")
+
+    def wait_for_commits(self, prefix, log, position):
+        """
+        Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
+        node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
+
+        Parameters:
+         - prefix
+         - log
+         - position
+
+        """
+        self.send_wait_for_commits(prefix, log, position)
+        return self.recv_wait_for_commits()
+
+    def send_wait_for_commits(self, prefix, log, position):
+        self._oprot.writeMessageBegin('wait_for_commits', TMessageType.CALL, self._seqid)
+        args = wait_for_commits_args()
+        args.prefix = prefix
+        args.log = log
+        args.position = position
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_wait_for_commits(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = wait_for_commits_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "wait_for_commits failed: unknown result")
+
     def confirm(self, member, placement_id):
         """
         Returns true if this node has the given placement and `member` is in it. The node then confirms
@@ -1469,6 +1701,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["update_many"] = Processor.process_update_many
         self._processMap["fetch_many"] = Processor.process_fetch_many
         self._processMap["list_keys"] = Processor.process_list_keys
+        self._processMap["wait_for_change"] = Processor.process_wait_for_change
+        self._processMap["wait_for_prefix"] = Processor.process_wait_for_prefix
         self._processMap["topology"] = Processor.process_topology
         self._processMap["scan"] = Processor.process_scan
         self._processMap["write_as_primary"] = Processor.process_write_as_primary
@@ -1479,6 +1713,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["wait_until_finished"] = Processor.process_wait_until_finished
         self._processMap["recall_writes"] = Processor.process_recall_writes
         self._processMap["fetch_as_owner"] = Processor.process_fetch_as_owner
+        self._processMap["wait_as_owner"] = Processor.process_wait_as_owner
+        self._processMap["wait_for_commits"] = Processor.process_wait_for_commits
         self._processMap["confirm"] = Processor.process_confirm
         self._processMap["report"] = Processor.process_report
         self._processMap["rebalance_status"] = Processor.process_rebalance_status
@@ -1852,6 +2088,58 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         oprot.writeMessageEnd()
         oprot.trans.flush()
 
+    def process_wait_for_change(self, seqid, iprot, oprot):
+        args = wait_for_change_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = wait_for_change_result()
+        try:
+            result.success = self._handler.wait_for_change(args.key, args.version, args.timeout)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("wait_for_change", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_wait_for_prefix(self, seqid, iprot, oprot):
+        args = wait_for_prefix_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = wait_for_prefix_result()
+        try:
+            result.success = self._handler.wait_for_prefix(args.prefix, args.cursor, args.timeout)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("wait_for_prefix", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
     def process_topology(self, seqid, iprot, oprot):
         args = topology_args()
         args.read(iprot)
@@ -2099,6 +2387,58 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("fetch_as_owner", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_wait_as_owner(self, seqid, iprot, oprot):
+        args = wait_as_owner_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = wait_as_owner_result()
+        try:
+            result.success = self._handler.wait_as_owner(args.key, args.version, args.timeout)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("wait_as_owner", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_wait_for_commits(self, seqid, iprot, oprot):
+        args = wait_for_commits_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = wait_for_commits_result()
+        try:
+            result.success = self._handler.wait_for_commits(args.prefix, args.log, args.position)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("wait_for_commits", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -2882,6 +3222,112 @@ list_keys_result.thrift_spec = (
 )
 
 
+class wait_for_change_args(TBase):
+    """
+    Attributes:
+     - key
+     - version
+     - timeout
+
+    """
+
+    __slots__ = (
+        'key',
+        'version',
+        'timeout',
+    )
+
+
+    def __init__(self, key=None, version=None, timeout=None,):
+        self.key = key
+        self.version = version
+        self.timeout = timeout
+all_structs.append(wait_for_change_args)
+wait_for_change_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'version', None, None, ),  # 2
+    (3, TType.I32, 'timeout', None, None, ),  # 3
+)
+
+
+class wait_for_change_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(wait_for_change_result)
+wait_for_change_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [ReadResult, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class wait_for_prefix_args(TBase):
+    """
+    Attributes:
+     - prefix
+     - cursor
+     - timeout
+
+    """
+
+    __slots__ = (
+        'prefix',
+        'cursor',
+        'timeout',
+    )
+
+
+    def __init__(self, prefix=None, cursor=None, timeout=None,):
+        self.prefix = prefix
+        self.cursor = cursor
+        self.timeout = timeout
+all_structs.append(wait_for_prefix_args)
+wait_for_prefix_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'prefix', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'cursor', 'BINARY', None, ),  # 2
+    (3, TType.I32, 'timeout', None, None, ),  # 3
+)
+
+
+class wait_for_prefix_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(wait_for_prefix_result)
+wait_for_prefix_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [ChangedKeys, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
 class topology_args(TBase):
 
     __slots__ = (
@@ -3345,6 +3791,112 @@ class fetch_as_owner_result(TBase):
 all_structs.append(fetch_as_owner_result)
 fetch_as_owner_result.thrift_spec = (
     (0, TType.LIST, 'success', (TType.STRUCT, [ReadResult, None], False), None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class wait_as_owner_args(TBase):
+    """
+    Attributes:
+     - key
+     - version
+     - timeout
+
+    """
+
+    __slots__ = (
+        'key',
+        'version',
+        'timeout',
+    )
+
+
+    def __init__(self, key=None, version=None, timeout=None,):
+        self.key = key
+        self.version = version
+        self.timeout = timeout
+all_structs.append(wait_as_owner_args)
+wait_as_owner_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'version', None, None, ),  # 2
+    (3, TType.I32, 'timeout', None, None, ),  # 3
+)
+
+
+class wait_as_owner_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(wait_as_owner_result)
+wait_as_owner_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [ReadResult, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class wait_for_commits_args(TBase):
+    """
+    Attributes:
+     - prefix
+     - log
+     - position
+
+    """
+
+    __slots__ = (
+        'prefix',
+        'log',
+        'position',
+    )
+
+
+    def __init__(self, prefix=None, log=None, position=None,):
+        self.prefix = prefix
+        self.log = log
+        self.position = position
+all_structs.append(wait_for_commits_args)
+wait_for_commits_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'prefix', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'log', None, None, ),  # 2
+    (3, TType.I64, 'position', None, None, ),  # 3
+)
+
+
+class wait_for_commits_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(wait_for_commits_result)
+wait_for_commits_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [CommittedKeys, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

@@ -355,6 +355,34 @@ class KeyPage(TBase):
         self.cursor = cursor
 
 
+class ChangedKeys(TBase):
+    """
+    The keys with a prefix that may have changed. These are only hints: read the keys to learn their state.
+
+    Attributes:
+     - keys: Each key appears once. A key may appear although it has not changed.
+     - cursor: The cursor for the next call. Use it only after you have handled `keys` and `must_list`.
+     - must_list: True if other keys may have changed too. List the prefix, and read each key that is new, is
+    missing or has another version than you know.
+     - date: The cluster's current time, for comparison with `ReadResult.expires_at`.
+
+    """
+
+    __slots__ = (
+        'keys',
+        'cursor',
+        'must_list',
+        'date',
+    )
+
+
+    def __init__(self, keys=None, cursor=None, must_list=None, date=None,):
+        self.keys = keys
+        self.cursor = cursor
+        self.must_list = must_list
+        self.date = date
+
+
 class NodeId(TBase):
     """
     Identifies one process: its address, and the incarnation with which it became a member.
@@ -851,7 +879,7 @@ class RebalanceStatus(TBase):
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
     an older node could mistake such a state for the newest one.
-     - feature_level: Says which operations the sender supports. Level 1 adds updates. It is 0 if it is absent.
+     - feature_level: Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
 
     """
 
@@ -1135,6 +1163,36 @@ class RecentWrites(TBase):
         self.next_place = next_place
         self.restored_for = restored_for
         self.forgets_skipped = forgets_skipped
+
+
+class CommittedKeys(TBase):
+    """
+    The keys with a prefix whose writes a node has committed since the caller's previous call.
+
+    Attributes:
+     - keys
+     - log: This field and the next are the arguments for the next call.
+     - position
+     - has_gap: True if the node cannot tell all keys that have changed since the previous call.
+     - settled_in: The id of the node's placement, if the node is settled and serves clients.
+
+    """
+
+    __slots__ = (
+        'keys',
+        'log',
+        'position',
+        'has_gap',
+        'settled_in',
+    )
+
+
+    def __init__(self, keys=None, log=None, position=None, has_gap=None, settled_in=None,):
+        self.keys = keys
+        self.log = log
+        self.position = position
+        self.has_gap = has_gap
+        self.settled_in = settled_in
 
 
 class Seat(TBase):
@@ -1440,6 +1498,14 @@ KeyPage.thrift_spec = (
     (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
     (2, TType.STRING, 'cursor', 'BINARY', None, ),  # 2
 )
+all_structs.append(ChangedKeys)
+ChangedKeys.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+    (2, TType.STRING, 'cursor', 'BINARY', None, ),  # 2
+    (3, TType.BOOL, 'must_list', None, None, ),  # 3
+    (4, TType.I64, 'date', None, None, ),  # 4
+)
 all_structs.append(NodeId)
 NodeId.thrift_spec = (
     None,  # 0
@@ -1684,6 +1750,15 @@ RecentWrites.thrift_spec = (
     (2, TType.I64, 'next_place', None, None, ),  # 2
     (3, TType.I64, 'restored_for', None, None, ),  # 3
     (4, TType.BOOL, 'forgets_skipped', None, None, ),  # 4
+)
+all_structs.append(CommittedKeys)
+CommittedKeys.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+    (2, TType.I64, 'log', None, None, ),  # 2
+    (3, TType.I64, 'position', None, None, ),  # 3
+    (4, TType.BOOL, 'has_gap', None, None, ),  # 4
+    (5, TType.I64, 'settled_in', None, None, ),  # 5
 )
 all_structs.append(Seat)
 Seat.thrift_spec = (

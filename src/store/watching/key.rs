@@ -1,0 +1,154 @@
+//! `KeyWaits`: waits for a change of one key.
+//!
+//! The wait takes place at the replica that serves the key's reads, because every write reaches that replica
+//! before it is acknowledged. The replica reads the key after each hint, and when the value is due to expire. It
+//! also reads the key when the time is up, so a missing hint delays a change but does not lose it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::admission::Admission;
+use crate::diststore::{ReadResult, TStoreSyncClient};
+use crate::refusal::{RefusalKind, StoreError};
+use crate::retry::jittered;
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::features::Feature;
+use crate::store::partitions::guard::PartitionGuard;
+use crate::store::placement::{Key, NodeId};
+use crate::store::reading::fetch::Fetcher;
+use crate::store::rebalance::ReadRoute;
+use crate::store::storage::Storage;
+use crate::store::types::{Client, MAX_WAIT, in_millis, wait_millis};
+use crate::store::versions::Entry;
+use crate::store::wire::to_read_result;
+use crate::sys::Instant;
+
+/// The pause before a wait is routed again. A change to the rebalance ends the pause early. It is longer than the
+/// pause of a read, because a failover affects all idle watchers at the same moment.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The least time between two reads of a value that should have expired. Its primary's clock may be behind.
+const EXPIRY_RETRY_MS: i64 = 10;
+
+/// Shared between threads.
+pub(super) struct KeyWaits {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    storage: Arc<Storage>,
+    guard: Arc<PartitionGuard>,
+    fetcher: Arc<Fetcher>,
+    admission: Arc<Admission>,
+}
+
+impl KeyWaits {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        guard: &Arc<PartitionGuard>,
+        fetcher: &Arc<Fetcher>,
+        admission: &Arc<Admission>,
+    ) -> KeyWaits {
+        KeyWaits {
+            view: view.clone(),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            guard: guard.clone(),
+            fetcher: fetcher.clone(),
+            admission: admission.clone(),
+        }
+    }
+
+    /// Waits at the replica that serves the reads of `key`, and follows a failover of that replica.
+    pub fn wait(&self, key: &[u8], version: i64, until: Instant) -> Result<ReadResult, StoreError> {
+        let give_up_at = Instant::now() + MAX_WAIT;
+        loop {
+            self.admission.check_open()?;
+            let changes = self.view.changes();
+            let attempt = match self.view.read_route(Key::new(key)) {
+                ReadRoute::Remote(_, replica) => self.forward(&replica, key, version, until),
+                ReadRoute::Local | ReadRoute::Unavailable => self.wait_here(key, version, until),
+            };
+            match attempt {
+                Err(e) if e.kind() == RefusalKind::Unavailable && Instant::now() < give_up_at => (),
+                result => return result,
+            }
+            self.guard.check_serving()?;
+            self.view.wait_for_change(changes, jittered(RETRY_PAUSE));
+        }
+    }
+
+    /// Waits on this node. Returns early if this node stops serving the reads of `key`, and fails if it does not
+    /// serve them at the start.
+    pub fn wait_here(
+        &self,
+        key: &[u8],
+        version: i64,
+        until: Instant,
+    ) -> Result<ReadResult, StoreError> {
+        let is_local = || self.view.read_route(Key::new(key)) == ReadRoute::Local;
+        // The subscription begins before the first read, so that a write in between leaves a hint.
+        let mut hints = self.storage.hints.subscribe(key);
+        if !is_local() {
+            let reason = "no replica of the key answered in time";
+            return Err(RefusalKind::Unavailable.because(reason));
+        }
+        loop {
+            self.admission.check_open()?;
+            let entry = self.fetcher.fetch_for_watcher(key)?;
+            if visible_version(entry.as_ref()) != version || Instant::now() >= until {
+                return Ok(to_read_result(entry));
+            }
+            // The next read deletes an expired value. Otherwise it would stay until the sweep finds it.
+            let expiry = self.expiry_of(entry.as_ref());
+            hints.wait(expiry.map_or(until, |expiry| expiry.min(until)));
+            if !is_local() {
+                return Ok(to_read_result(entry));
+            }
+        }
+    }
+
+    /// Returns when the value of `entry` should be read again because it has expired.
+    fn expiry_of(&self, entry: Option<&Entry>) -> Option<Instant> {
+        let node = &self.view.node;
+        let left = entry?
+            .expires_at()?
+            .saturating_sub(node.date_of(node.time()));
+        in_millis(left.max(EXPIRY_RETRY_MS))
+    }
+
+    fn forward(
+        &self,
+        replica: &NodeId,
+        key: &[u8],
+        version: i64,
+        until: Instant,
+    ) -> Result<ReadResult, StoreError> {
+        let _permit = self.admission.admit_forwarding(&replica.location)?;
+        let wait = |node: &mut Client| {
+            let time_left = until.saturating_duration_since(Instant::now());
+            node.wait_as_owner(key.to_vec(), version, wait_millis(time_left))
+        };
+        let reply = self.admission.long_polls.call(&replica.location, wait);
+        reply.map_err(|error| {
+            if error.is_unknown_method() {
+                return Feature::Watches.refusal_by_cluster();
+            }
+            // A lost connection says nothing about the replica, because the monitor may have closed it.
+            if error.refuses_connections() {
+                self.peers.on_no_reply(replica, true);
+            }
+            let kind = error.refusal_kind().unwrap_or(RefusalKind::Unavailable);
+            kind.because(error.to_string())
+        })
+    }
+}
+
+/// Returns the version that clients see, which is 0 for a key without a value.
+fn visible_version(entry: Option<&Entry>) -> i64 {
+    match entry {
+        Some(entry) if !entry.is_tombstone() => entry.version,
+        _ => 0,
+    }
+}

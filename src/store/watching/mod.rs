@@ -1,0 +1,145 @@
+//! Watches: long polls that wait for a change of one key, or of any key with a prefix.
+//!
+//! The store has no log of all writes, so a watch delivers state and not history. Notifications are only hints,
+//! and every state that a watcher sees comes from an ordinary linearizable read. Watches therefore add no rule to
+//! the replication protocol.
+//!
+//! - `key` waits for one key at the replica that serves its reads. Other nodes forward the call there.
+//! - `prefix` answers the watchers of a prefix from a `feed`, which follows the commits of all members. A client
+//!   therefore needs one connection and no thread for a watch, and it need not be able to reach every member.
+//! - `admission` limits the watchers, and holds the connections for long polls between nodes.
+//! - `monitor` interrupts the long polls when the members change and when the node stops.
+//!
+//! This module calls `reading`, `partitions`, `cluster` and `storage`.
+
+mod admission;
+mod feed;
+mod key;
+mod monitor;
+mod prefix;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::admission::{Admission, Permit};
+use self::key::KeyWaits;
+use self::monitor::Monitor;
+use self::prefix::PrefixWaits;
+use crate::diststore::{ChangedKeys, CommittedKeys, ReadResult};
+use crate::refusal::{RefusalKind, StoreError};
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::features::Feature;
+use crate::store::partitions::guard::PartitionGuard;
+use crate::store::reading::fetch::Fetcher;
+use crate::store::storage::Storage;
+use crate::store::storage::key_log::Place;
+use crate::store::types::MAX_WAIT;
+use crate::sys::Instant;
+
+/// Answers the long polls of clients and of other nodes. Shared between threads.
+///
+/// Every method blocks for about [`MAX_WAIT`] at most. It fails if this node does not serve, if it has too many
+/// watchers, or if some member does not support watches.
+pub(crate) struct Watches {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    guard: Arc<PartitionGuard>,
+    admission: Arc<Admission>,
+    keys: KeyWaits,
+    prefixes: Arc<PrefixWaits>,
+    monitor: Arc<Monitor>,
+}
+
+impl Watches {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        guard: &Arc<PartitionGuard>,
+        fetcher: &Arc<Fetcher>,
+    ) -> Watches {
+        let admission = Admission::new(view);
+        let prefixes = PrefixWaits::new(view, storage, &admission);
+        Watches {
+            view: view.clone(),
+            storage: storage.clone(),
+            guard: guard.clone(),
+            keys: KeyWaits::new(view, peers, storage, guard, fetcher, &admission),
+            monitor: Monitor::new(view, storage, &admission, &prefixes),
+            admission,
+            prefixes,
+        }
+    }
+
+    /// Reads `key` once its version differs from `version`, or after `timeout` milliseconds.
+    pub fn wait_for_change(
+        &self,
+        key: &[u8],
+        version: i64,
+        timeout: i32,
+    ) -> Result<ReadResult, StoreError> {
+        let _permit = self.admit(key)?;
+        self.keys.wait(key, version, deadline_after(timeout)?)
+    }
+
+    /// Works like [`wait_for_change`](Watches::wait_for_change), but never forwards the call.
+    pub fn wait_as_replica(
+        &self,
+        key: &[u8],
+        version: i64,
+        timeout: i32,
+    ) -> Result<ReadResult, StoreError> {
+        let _permit = self.admit(key)?;
+        self.keys.wait_here(key, version, deadline_after(timeout)?)
+    }
+
+    /// Returns the keys with `prefix` that may have changed anywhere in the cluster since `cursor`.
+    pub fn wait_for_prefix(
+        &self,
+        prefix: &[u8],
+        cursor: &[u8],
+        timeout: i32,
+    ) -> Result<ChangedKeys, StoreError> {
+        let _permit = self.admit(prefix)?;
+        self.prefixes.wait(prefix, cursor, deadline_after(timeout)?)
+    }
+
+    /// Returns the keys with `prefix` that this node has committed since `place`.
+    pub fn wait_for_commits(
+        &self,
+        prefix: &[u8],
+        place: Place,
+    ) -> Result<CommittedKeys, StoreError> {
+        self.prepare(prefix)?;
+        let _permit = self.admission.admit_follower()?;
+        feed::own_commits(&self.view, &self.storage, &self.admission, prefix, place)
+    }
+
+    /// Returns the number of long polls that are waiting on this node.
+    pub fn waiting_calls(&self) -> usize {
+        self.admission.waiting_calls()
+    }
+
+    fn admit(&self, key: &[u8]) -> Result<Permit<'_>, StoreError> {
+        self.prepare(key)?;
+        self.admission.admit_call()
+    }
+
+    /// Checks that this node can serve a long poll for `key`, and makes sure that the poll can be interrupted.
+    fn prepare(&self, key: &[u8]) -> Result<(), StoreError> {
+        self.view.require(Feature::Watches)?;
+        self.storage.limits.check_sizes(key.len(), 0)?;
+        self.guard.check_serving()?;
+        self.monitor.start()
+    }
+}
+
+/// Returns the end of a long poll whose caller allows it `timeout` milliseconds.
+fn deadline_after(timeout: i32) -> Result<Instant, StoreError> {
+    let Ok(millis) = u64::try_from(timeout) else {
+        let reason = format!("the timeout is {timeout} ms; it must not be negative");
+        return Err(RefusalKind::Invalid.because(reason));
+    };
+    Ok(Instant::now() + Duration::from_millis(millis).min(MAX_WAIT))
+}
