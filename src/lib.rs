@@ -32,7 +32,7 @@
 //! | Embedding a store in a program | [`store`] |
 //! | Writing a command | [`cli`], [`discover`], [`plural`] |
 //! | Handling errors | [`error`], [`refusal`] |
-//! | Addresses, the ring and connections | [`location`], [`hash_ring`], [`rpc`] |
+//! | Addresses, the ring and connections | [`location`], [`hash_ring`], [`rendezvous`], [`rpc`] |
 //! | Generated Thrift stubs | [`locator`], [`diststore`] |
 //!
 //! Everything that this documentation shows stays compatible in later releases. The generated stubs have a few
@@ -75,6 +75,7 @@ pub mod plural;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod programs;
 pub mod refusal;
+pub mod rendezvous;
 #[doc(hidden)]
 pub mod retry;
 pub mod rpc;

@@ -5,6 +5,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::rendezvous::Weight;
+
 /// The name of the tag that holds a member's zone. A store places the replicas of a key in different
 /// zones.
 pub const ZONE: &str = "zone";
@@ -70,6 +72,15 @@ impl Tags {
     pub fn zone(&self) -> Option<&str> {
         let zone = self.get(ZONE).map(String::as_str);
         zone.filter(|zone| !zone.is_empty())
+    }
+
+    /// Returns the member's weight in [rendezvous hashing](crate::rendezvous), which is 1 without a tag `weight`.
+    ///
+    /// # Errors
+    /// Fails if the tag is not a valid weight. Such a member counts with the default weight.
+    pub fn weight(&self) -> Result<Weight, String> {
+        self.get("weight")
+            .map_or(Ok(Weight::default()), |text| text.parse())
     }
 }
 

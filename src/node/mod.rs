@@ -45,6 +45,7 @@ use crate::endpoint::{BindOptions, Endpoint};
 use crate::error::Error;
 use crate::location::Location;
 use crate::membership::{Member, Membership, Now, Status};
+use crate::rendezvous::Rendezvous;
 use crate::rpc::dialer::Dialer;
 use crate::rpc::tls::identity::{Identity, TlsStatus};
 
@@ -116,6 +117,27 @@ impl Node {
     pub fn share_of<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<K> {
         let ring = self.ring();
         let is_own = |key: &K| ring.owner(key.as_ref()) == Some(self.location());
+        keys.into_iter().filter(is_own).collect()
+    }
+
+    /// Returns the members on the ring, weighted by their tag `weight`. The result divides keys more evenly than
+    /// the ring does, and in the same way as `locatekeys --balanced`.
+    pub fn balanced(&self) -> Rendezvous<Location> {
+        let (ring, members) = (self.ring(), self.members());
+        let weight = |node: &Location| {
+            let index = members.binary_search_by(|member| member.location.cmp(node));
+            members[index.ok()?].tags.weight().ok()
+        };
+        Rendezvous::weighted(
+            ring.nodes()
+                .map(|node| (node.clone(), weight(node).unwrap_or_default())),
+        )
+    }
+
+    /// Like [`share_of`](Node::share_of), but the keys are divided by [`balanced`](Node::balanced).
+    pub fn balanced_share_of<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<K> {
+        let nodes = self.balanced();
+        let is_own = |key: &K| nodes.owner(key.as_ref()) == Some(self.location());
         keys.into_iter().filter(is_own).collect()
     }
 

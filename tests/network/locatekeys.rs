@@ -63,7 +63,7 @@ impl Drop for Serving {
 
 #[test]
 fn a_node_of_the_library_has_the_share_that_the_program_prints() {
-    let first = NodeProcess::start_bootstrap("location");
+    let first = NodeProcess::start("location", &["--bootstrap", "--tag=weight=3"]);
     let Serving(node) = &Serving::start(first.location.clone());
     let options = [
         "--min-nodes=2",
@@ -75,6 +75,9 @@ fn a_node_of_the_library_has_the_share_that_the_program_prints() {
     eventually("it has joined", SOON, || node.ring().len() == 2);
     assert_eq!(node.share_of(files.lines()), share);
     assert!(files.lines().filter(|file| node.owns(file)).eq(&share));
+    let balanced = lines(first.at(), &[&options[..], &["--balanced"]].concat());
+    assert_eq!(node.balanced_share_of(files.lines()), balanced);
+    assert!((170..330).contains(&balanced.len()), "{}", balanced.len());
 }
 
 #[test]
@@ -88,11 +91,15 @@ fn shares_are_those_of_the_owners_also_with_copies_and_tags() {
         ("--copies=9", 3, 3000),
         ("--tag=gpu", 2, 1000),
         ("--tag=gpu=b", 1, 1000),
+        ("--balanced", 3, 1000),
+        ("--balanced --copies=2", 3, 2000),
+        ("--balanced --tag=gpu --copies=9", 2, 2000),
     ] {
-        let all = lines(peer, &[option]);
+        let options = Vec::from_iter(option.split(' '));
+        let all = lines(peer, &options);
         let sizes = nodes.each_ref().map(|node| {
             let named = format!("localhost:{}", node.location.port());
-            let share = lines(node.at(), &[option, "--of", &named]);
+            let share = lines(node.at(), &[&options[..], &["--of", &named]].concat());
             let pairs = all.iter().flat_map(|line| line.split_once('\t'));
             let owned = pairs.filter(|(owners, _)| owners.contains(node.at()));
             assert!(owned.map(|(_, key)| key).eq(&share), "{option}");
@@ -151,10 +158,11 @@ fn names_of_files_come_out_as_they_went_in_also_by_a_node_of_the_original() {
 
 #[test]
 fn what_would_leave_work_undone_is_an_error() {
-    let node = NodeProcess::start_bootstrap("location");
+    let node = NodeProcess::start("location", &["--bootstrap", "--tag=weight=0"]);
     for (options, input, status, why) in [
         ("--of=127.0.0.1:1", "a", 3, "127.0.0.1:1 is not a member"),
         ("--tag=gpu", "a", 3, "no member has the tag gpu"),
+        ("--balanced", "a", 3, "has weight 0"),
         ("--mine", "first\0second\0", 2, "use --null"),
         ("--null", "a\nb\n", 2, "a zero byte"),
         ("a\nb", "", 2, "a key contains a newline"),

@@ -8,13 +8,14 @@
 `Store` reads and writes keys. `Network` reports the members of a cluster, the owners of keys and changes in
 membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
 
-The modules, from the bottom up, are errors, address, keys, ring, share, parallel, tls, connection and peers.
-The clients (network, router, watches, status, store) and the node (server, service) build on them. `gen`
-holds the generated Thrift stubs.
+The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, parallel, tls, connection
+and peers. The clients (network, router, watches, status, store) and the node (server, service) build
+on them. `gen` holds the generated Thrift stubs.
 """
 
 from .errors import Conflict, Error, RefusalKind, Refused, Unavailable
 from .network import Event, Network
+from .rendezvous import Rendezvous
 from .ring import Ring
 from .service import Node
 from .status import NodeStatus, Status
@@ -34,6 +35,7 @@ __all__ = [
     "Page",
     "RefusalKind",
     "Refused",
+    "Rendezvous",
     "Ring",
     "Status",
     "Store",

@@ -13,6 +13,7 @@ from .errors import Unavailable
 from .gen.locator import ttypes
 from .keys import K, Key, several
 from .peers import Peers
+from .rendezvous import Rendezvous
 from .ring import Ring
 from .share import MAX_AGE, Share, follow
 from .tls import Tls
@@ -91,29 +92,44 @@ class Network:
         """Returns the name of the node that owns a key."""
         return self.ring().owners(key, 1)[0]
 
+    def balanced(self) -> Rendezvous:
+        """Returns the current members in a form that divides keys as `locatekeys --balanced` does."""
+        return Rendezvous.of_members(self.members())
+
     def share_of(
-        self, keys: Iterable[K], node: str | None = None, *, tags: Mapping[str, str] | None = None
+        self,
+        keys: Iterable[K],
+        node: str | None = None,
+        *,
+        tags: Mapping[str, str] | None = None,
+        balanced: bool = False,
     ) -> list[K]:
         """Returns the keys among `keys` that `node` owns. `node` defaults to all nodes on this host.
 
-        If `tags` is given, the keys are divided among only the nodes that have those tags. Raises
-        `Unavailable` if `node` is not a member, or if no member has the tags.
+        If `tags` is given, the keys are divided among only the nodes that have those tags. With
+        `balanced=True`, they are divided evenly, or in proportion to each node's tag `weight`. Raises
+        `Unavailable` if `node` is not a member, or if no member has the tags and a weight above 0.
         """
-        share = self._first_share(node, tags or {})
+        share = self._first_share(node, tags or {}, balanced)
         return [key for key in several(keys) if share.has(key)]
 
     def follow(
-        self, keys: Iterable[K], node: str | None = None, *, tags: Mapping[str, str] | None = None
+        self,
+        keys: Iterable[K],
+        node: str | None = None,
+        *,
+        tags: Mapping[str, str] | None = None,
+        balanced: bool = False,
     ) -> Iterator[K]:
         """Yields the same keys as `share_of`, and then waits and yields keys as the node takes them over.
 
         Each key is yielded at most once. The iterator ends only when every key has been yielded.
         """
-        share = self._first_share(node, tags or {})
+        share = self._first_share(node, tags or {}, balanced)
 
         def look() -> Share:
             nonlocal share
-            share = self._share(node, tags or {}, share.ring)
+            share = self._share(node, tags or {}, share.division)
             return share
 
         return follow(several(keys), look)
@@ -154,17 +170,22 @@ class Network:
         if self._service not in types:
             raise CallFailed(f"{node.name} is a {''.join(types[-1:])}, not a {self._service}", True)
 
-    def _share(self, node: str | None, tags: Mapping[str, str], before: Ring) -> Share:
+    def _share(self, node: str | None, tags: Mapping[str, str], before: Ring | Rendezvous) -> Share:
+        """Returns the current share, with the keys divided by the same method as in `before`."""
         members = self.members()
-        ring = before.of(name for name, has in members.items() if tags.items() <= has.items())
-        return Share(ring, set(filter(is_local, members)) if node is None else matching(node, members))
+        tagged = {name: has for name, has in members.items() if tags.items() <= has.items()}
+        division = before.of(tagged) if isinstance(before, Ring) else Rendezvous.of_members(tagged)
+        return Share(division, set(filter(is_local, members)) if node is None else matching(node, members))
 
-    def _first_share(self, node: str | None, tags: Mapping[str, str]) -> Share:
-        share = self._share(node, tags, self._ring)
+    def _first_share(self, node: str | None, tags: Mapping[str, str], balanced: bool) -> Share:
+        share = self._share(node, tags, Rendezvous([]) if balanced else self._ring)
         if not share.nodes:
             raise Unavailable(f"the cluster has no member at {node or 'an address of this host'}")
-        if not share.ring.nodes:
-            raise Unavailable(f"no member has the tags {dict(tags)}")
+        if not share.division.nodes:
+            wanted = [f"the tags {dict(tags)}"] if tags else []
+            if balanced:
+                wanted.append("a weight above 0")
+            raise Unavailable(f"no member has {' and '.join(wanted)}")
         return share
 
 

@@ -36,6 +36,7 @@ from .gen.locator.ttypes import Location
 from .keys import K, Key, several
 from .parallel import at_each
 from .peers import PROBED, pause
+from .rendezvous import Rendezvous
 from .ring import Ring
 from .server import Server, log
 from .share import Share, follow
@@ -152,24 +153,29 @@ class Node:
                 )
             pause()
 
-    def owns(self, key: Key) -> bool:
-        """Returns true if this node currently owns the key."""
-        return self._ring.owner(key) == self.name
+    def owns(self, key: Key, *, balanced: bool = False) -> bool:
+        """Returns true if this node currently owns the key. `balanced` works as it does in `share_of`."""
+        return self._share(balanced).has(key)
 
-    def share_of(self, keys: Iterable[K]) -> list[K]:
-        """Returns the keys among `keys` that this node currently owns."""
-        share = Share(self._ring, {self.name})
+    def share_of(self, keys: Iterable[K], *, balanced: bool = False) -> list[K]:
+        """Returns the keys among `keys` that this node currently owns.
+
+        With `balanced=True`, the keys are divided evenly, as by `locatekeys --balanced`. This node cannot
+        see tags, so no member of its cluster may have a tag `weight`.
+        """
+        share = self._share(balanced)
         return [key for key in several(keys) if share.has(key)]
 
-    def follow(self, keys: Iterable[K]) -> Iterator[K]:
+    def follow(self, keys: Iterable[K], *, balanced: bool = False) -> Iterator[K]:
         """Yields the same keys as `share_of`, and then waits and yields keys as this node takes them over.
 
         Each key is yielded at most once. The iterator ends when every key has been yielded, or when this
         node leaves the cluster.
         """
-        return follow(
-            several(keys), lambda: None if self.leaving.is_set() else Share(self._ring, {self.name})
-        )
+        return follow(several(keys), lambda: None if self.leaving.is_set() else self._share(balanced))
+
+    def _share(self, balanced: bool) -> Share:
+        return Share(Rendezvous(self._ring.nodes) if balanced else self._ring, {self.name})
 
     def join_network(self, peer: str) -> None:
         """Copies the member list from `peer`, and asks the peer to add this node to its cluster.

@@ -7,19 +7,20 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from .keys import K, Key
+from .rendezvous import Rendezvous
 from .ring import Ring
 
 MAX_AGE = 0.5  # how many seconds a member list is used before it is refreshed
 
 
 class Share(NamedTuple):
-    """The part of a ring that a given set of nodes owns."""
+    """The keys that a given set of nodes owns."""
 
-    ring: Ring
+    division: Ring | Rendezvous
     nodes: set[str]
 
     def has(self, key: Key) -> bool:
-        return self.ring.owner(key) in self.nodes
+        return self.division.owner(key) in self.nodes
 
 
 def follow(keys: list[K], look: Callable[[], Share | None]) -> Iterator[K]:

@@ -7,7 +7,6 @@ use serde_json::{json, to_vec};
 
 use super::share::Share;
 use crate::error::Error;
-use crate::hash_ring::point;
 use crate::location::Location;
 
 /// The maximum memory, in bytes, that `--follow` uses to remember keys.
@@ -27,8 +26,8 @@ pub struct Listing<W> {
     share: Share,
     format: Format,
     follows: bool,
-    /// With `--follow`, every key read so far and its point on the ring.
-    kept: Vec<(u32, Vec<u8>)>,
+    /// With `--follow`, every key read so far and its hash.
+    kept: Vec<(u64, Vec<u8>)>,
     kept_bytes: usize,
     output: W,
 }
@@ -52,9 +51,9 @@ impl<W: Write> Listing<W> {
                 "a key contains a newline; use --null or --json to print it".into(),
             ));
         }
-        let point = point(&key);
-        if self.share.has(point) {
-            self.print(point, &key, "gained").map_err(Error::Output)?;
+        let hash = self.share.hash(&key);
+        if self.share.has(hash) {
+            self.print(hash, &key, "gained").map_err(Error::Output)?;
         }
         if self.follows {
             self.kept_bytes += key.len() + OVERHEAD;
@@ -63,7 +62,7 @@ impl<W: Write> Listing<W> {
                     "too many keys: --follow can remember at most 1 GiB of keys".into(),
                 ));
             }
-            self.kept.push((point, key));
+            self.kept.push((hash, key));
         }
         Ok(())
     }
@@ -74,13 +73,13 @@ impl<W: Write> Listing<W> {
             mem::replace(&mut self.share, share),
             mem::take(&mut self.kept),
         );
-        for (point, key) in &kept {
-            let change = match (before.has(*point), self.share.has(*point)) {
+        for (hash, key) in &kept {
+            let change = match (before.has(*hash), self.share.has(*hash)) {
                 (false, true) => "gained",
                 (true, false) if self.format == Format::Json => "lost",
                 _ => continue,
             };
-            self.print(*point, key, change).map_err(Error::Output)?;
+            self.print(*hash, key, change).map_err(Error::Output)?;
         }
         self.kept = kept;
         Ok(())
@@ -91,8 +90,8 @@ impl<W: Write> Listing<W> {
     }
 
     /// Prints one key. The line is written in a single call, so that a buffer flush never splits a key.
-    fn print(&mut self, point: u32, key: &[u8], change: &str) -> io::Result<()> {
-        let owners = || Vec::from_iter(self.share.owners(point).map(Location::name));
+    fn print(&mut self, hash: u64, key: &[u8], change: &str) -> io::Result<()> {
+        let owners = || Vec::from_iter(self.share.owners(hash).into_iter().map(Location::name));
         let line = match self.format {
             Format::Text(end) if self.share.is_whole() => {
                 [owners().join(",").as_bytes(), b"\t", key, &[end]].concat()

@@ -4,12 +4,14 @@ use std::net::{IpAddr, UdpSocket};
 use std::num::NonZeroUsize;
 
 use clap::Args;
+use log::warn;
 
 use super::members::Members;
 use crate::error::Error;
-use crate::hash_ring::HashRing;
+use crate::hash_ring::{HashRing, point};
 use crate::location::Location;
 use crate::membership::Tags;
+use crate::rendezvous::{self, Rendezvous, Weight};
 
 /// The maximum number of members that an error message lists.
 const NAMED: usize = 5;
@@ -37,11 +39,27 @@ pub struct Selection {
     /// If you repeat the option, a node must have all of the tags.
     #[arg(long = "tag", value_name = "NAME[=VALUE]")]
     tags: Vec<String>,
+
+    /// Divide the keys evenly, by rendezvous hashing instead of the ring
+    ///
+    /// A node that was started with `--tag weight=2` gets twice as many keys as a node of the default weight
+    /// 1, and a node of weight 0 gets none. The owners differ from those on the ring, so use this option on
+    /// all machines or on none.
+    #[arg(long)]
+    balanced: bool,
+}
+
+/// The method that assigns keys to nodes.
+enum Division {
+    Ring(HashRing<Location>),
+    Balanced(Rendezvous<Location>),
 }
 
 pub struct Share {
-    ring: HashRing<Location>,
-    /// The number of owners per key. It never exceeds the number of nodes on the ring.
+    division: Division,
+    /// The number of members that have the required tags.
+    nodes: usize,
+    /// The number of owners per key. It never exceeds `nodes`.
     copies: usize,
     /// The members that `--mine` or `--of` selects, even if they lack the tags. `None` selects all keys.
     own: Option<Vec<Location>>,
@@ -51,15 +69,26 @@ impl Selection {
     /// Computes the selected share for these members. Fails if the host name in `--of` does not resolve.
     pub fn share(&self, members: &Members) -> Result<Share, Error> {
         let tagged = members.iter().filter(|(_, tags)| self.fits(tags));
-        let ring: HashRing<Location> = tagged.map(|(node, _)| node.clone()).collect();
+        let nodes = tagged.clone().count();
+        let division = if self.balanced {
+            let weighted = tagged.map(|(node, tags)| (node.clone(), weight_of(node, tags)));
+            Division::Balanced(Rendezvous::weighted(weighted))
+        } else {
+            Division::Ring(tagged.map(|(node, _)| node.clone()).collect())
+        };
         let own = match &self.of {
             Some(named) => Some(meant_by(named, members)?),
             None => self
                 .mine
                 .then(|| members.keys().filter(is_local).cloned().collect()),
         };
-        let copies = self.copies.get().min(ring.len());
-        Ok(Share { ring, copies, own })
+        let copies = self.copies.get().min(nodes);
+        Ok(Share {
+            division,
+            nodes,
+            copies,
+            own,
+        })
     }
 
     /// Returns an explanation if no member matches the options, and `None` otherwise.
@@ -70,8 +99,11 @@ impl Selection {
             (Some([]), None) => {
                 "no member runs on this host; start a node here, or select a node with --of".into()
             }
-            _ if share.ring.is_empty() => {
+            _ if share.nodes == 0 => {
                 format!("no member has the tag {}", self.tags.join(" and "))
+            }
+            _ if matches!(&share.division, Division::Balanced(nodes) if nodes.is_empty()) => {
+                "every member that could own keys has weight 0".into()
             }
             _ => return None,
         };
@@ -89,9 +121,9 @@ impl Selection {
 }
 
 impl Share {
-    /// Returns the number of nodes that own keys.
+    /// Returns the number of members that have the required tags.
     pub fn nodes(&self) -> usize {
-        self.ring.len()
+        self.nodes
     }
 
     /// Returns true if all keys are selected, because neither `--mine` nor `--of` was given.
@@ -99,14 +131,40 @@ impl Share {
         self.own.is_none()
     }
 
-    pub fn owners(&self, point: u32) -> impl Iterator<Item = &Location> {
-        self.ring.preference_list_at(point).take(self.copies)
+    /// Returns the number that determines the owners of `key`. It stays the same when the members change.
+    pub fn hash(&self, key: &[u8]) -> u64 {
+        match self.division {
+            Division::Ring(_) => point(key).into(),
+            Division::Balanced(_) => rendezvous::hash(key),
+        }
     }
 
-    pub fn has(&self, point: u32) -> bool {
-        let own = self.own.as_ref();
-        own.is_none_or(|own| self.owners(point).any(|owner| own.contains(owner)))
+    pub fn owners(&self, hash: u64) -> Vec<&Location> {
+        match &self.division {
+            Division::Ring(ring) => ring
+                .preference_list_at(hash as u32)
+                .take(self.copies)
+                .collect(),
+            Division::Balanced(nodes) => nodes.owners_of_hash(hash, self.copies),
+        }
     }
+
+    pub fn has(&self, hash: u64) -> bool {
+        let own = self.own.as_ref();
+        own.is_none_or(|own| {
+            self.owners(hash)
+                .into_iter()
+                .any(|owner| own.contains(owner))
+        })
+    }
+}
+
+/// Returns a member's weight. An invalid weight is no error, or one mistyped tag would stop every machine's work.
+fn weight_of(node: &Location, tags: &Tags) -> Weight {
+    tags.weight().unwrap_or_else(|why| {
+        warn!("{node} counts with weight 1: {why}");
+        Weight::default()
+    })
 }
 
 /// Returns the members that the address `named` refers to. If a loopback address matches no member exactly, it
@@ -139,7 +197,6 @@ fn is_local(node: &&Location) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hash_ring::point;
 
     #[test]
     fn owners_are_those_of_the_original() {
@@ -150,6 +207,7 @@ mod tests {
             of: None,
             copies: 5.try_into().unwrap(),
             tags: Vec::new(),
+            balanced: false,
         };
         for ring in "loop1 loop2 loop3 lan5 name10 lan40 name200".split(' ') {
             let [nodes, lookups] = files.each_ref().map(|file| {
@@ -164,7 +222,10 @@ mod tests {
             for row in lookups {
                 let byte = |at| u8::from_str_radix(&row[1][at..at + 2], 16).unwrap();
                 let key: Vec<u8> = (0..row[1].len()).step_by(2).map(byte).collect();
-                let owners = share.owners(point(&key)).map(Location::name);
+                let owners = share
+                    .owners(share.hash(&key))
+                    .into_iter()
+                    .map(Location::name);
                 assert!(owners.eq(row[4].split([' ', ','])), "{row:?}");
             }
         }

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections import Counter
 from itertools import islice
 from pathlib import Path
-from subprocess import Popen
+from subprocess import Popen, check_output
 from unittest.mock import patch
 
 from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually, examples_of
 
-from thrifty_p2p import Network, Node, Ring, Store, Unavailable
+from thrifty_p2p import Network, Node, Rendezvous, Ring, Store, Unavailable
+from thrifty_p2p.rendezvous import _distance, _hash, _mix
 from thrifty_p2p.share import Share, follow
 
 KEYS = [f"file {number}" for number in range(1000 if IS_LONG else 200)]
@@ -30,6 +32,28 @@ class WorkTest(Case):
         for ring, key, _, owner, owners in lookups:
             self.assertEqual(rings[ring].owner(bytes.fromhex(key)), owner)
             self.assertEqual(rings[ring].owners(bytes.fromhex(key), 5), owners.replace(",", " ").split())
+
+    def test_balanced_owners_are_those_of_the_test_vectors(self) -> None:
+        for weights, key, owners, distance in rows("rendezvous.tsv"):
+            members = {f"10.0.0.{at}:9900": {"weight": text} for at, text in enumerate(weights.split(","))}
+            expected = [f"10.0.0.{at}:9900" for at in owners.split(",")]
+            nodes = Rendezvous.of_members(members)
+            self.assertEqual((nodes.owner(key), nodes.owners(key, 99)), (expected[0], expected))
+            self.assertEqual(_distance(_mix(_hash(key) ^ _hash("10.0.0.0:9900")) | 1), int(distance))
+
+    def test_a_balanced_share_is_the_one_that_locatekeys_prints(self) -> None:
+        first = self.node("--bootstrap", "--tag", "weight=2.5", program="location")
+        second, network = self.node("-h", first, "--tag", "weight=1e3", program="location"), Network(first)
+        eventually("both are members", lambda: len(network.members()) == 2)
+        command = [f"{os.environ['PROGRAMS']}/locatekeys", "-h", first, "--balanced", "--of", second, *KEYS]
+        own = check_output(command, text=True).splitlines()
+        with self.assertLogs("thrifty_p2p", "WARNING"):
+            self.assertEqual(network.share_of(KEYS, second, balanced=True), own)
+        self.assertEqual(network.balanced(), Rendezvous({first: 2.5, second: 1}))
+        followed = network.follow(KEYS, second, balanced=True)
+        self.assertEqual(list(islice(followed, len(own))), own)
+        self.kill(first)
+        self.assertCountEqual([*own, *followed], KEYS)
 
     def test_a_key_that_is_lost_for_a_moment_at_its_turn_comes_later(self) -> None:
         whole, none = Share(Ring(["a:1"]), {"a:1"}), Share(Ring(["b:1"]), {"a:1"})
@@ -76,6 +100,7 @@ class WorkTest(Case):
         self.assertCountEqual(output.read_text().splitlines(), [f"{file} 0" for file in files])
         with Node.start(node.name, port=int(node.name.split(":")[1]), advertise="127.0.39.3") as again:
             self.assertEqual(again.share_of(files), files)
+            self.assertEqual(again.share_of(files, balanced=True), files)
 
     def test_the_work_queue_finishes_each_task_once_although_a_machine_dies(self) -> None:
         nodes, tasks = self.three(), self.folder / "tasks"
