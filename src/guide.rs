@@ -15,6 +15,8 @@
 //! | Import CSV, TSV or JSON Lines | [`import`] |
 //! | Keep keys on disk and restart after a power cut | [`durability`] |
 //! | Use a store or share work from Python | [`python`] |
+//! | Build a rate limiter, sessions, live configuration or leader election | [`recipes`] |
+//! | Let one process at a time do something | [`locks`] |
 //! | Use a store from Rust and other languages | [`clients`] |
 //! | Run your own Thrift service as a cluster | [`services`] |
 //! | Learn what reads and writes guarantee, including conditional writes, counters and expiry | [`consistency`] |
@@ -48,5 +50,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
     consistency failures health clocks splits zones limits performance contributing original architecture
-    python work simulator glossary watches
+    python work simulator glossary recipes locks watches
 }

@@ -4,10 +4,12 @@
 use std::env::{args_os, var_os};
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use jiff::{Span, SpanRelativeTo};
 
 /// Parses the arguments of this process. Exits if they are invalid or if they ask for help.
 pub(super) fn parse(command: Command) -> ArgMatches {
@@ -98,4 +100,21 @@ fn join_peers(arguments: impl Iterator<Item = OsString>, takes_words: bool) -> V
         }
     }
     joined
+}
+
+/// Parses the value of an option that is a duration, such as `90s` or `1h30m`.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    if text.parse::<u64>().is_ok() {
+        return Err(format!(
+            "the duration needs a unit, as in {text}s, {text}m, {text}h or {text}d"
+        ));
+    }
+    let span: Span = text
+        .parse()
+        .or(Err("expected a duration such as 90s, 10m, 1h30m or 7d"))?;
+    let time = span.to_duration(SpanRelativeTo::days_are_24_hours());
+    let time = time.or(Err(
+        "months and years vary in length; use days instead, as in 30d or 365d",
+    ))?;
+    Ok(time.try_into().or(Err("the duration is negative"))?)
 }

@@ -22,6 +22,9 @@ pub(super) const INTERRUPTED: i32 = 130;
 /// The last state that a waiting command observed. The error message of `--timeout` includes it.
 static LAST_SEEN: Mutex<String> = Mutex::new(String::new());
 
+/// True once `--timeout` no longer applies. The lock is held while the timer ends the process.
+static IS_TIMEOUT_CANCELLED: Mutex<bool> = Mutex::new(false);
+
 /// The cleanup that must run before the process exits. The lock is held while the cleanup runs, so that another
 /// thread cannot end the process in the middle of it.
 static UNDO: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
@@ -102,6 +105,10 @@ pub(super) fn exit_after(time: Duration) -> Result<(), Error> {
     }
     let exit = move || {
         thread::sleep(time);
+        let is_cancelled = IS_TIMEOUT_CANCELLED.lock();
+        if *is_cancelled {
+            return;
+        }
         match LAST_SEEN.lock().as_str() {
             "" => error!("timed out after {time:?}"),
             seen => error!("timed out after {time:?}: {seen}"),
@@ -110,6 +117,11 @@ pub(super) fn exit_after(time: Duration) -> Result<(), Error> {
     };
     let watch = thread::Builder::new().name("timeout".into()).spawn(exit);
     watch.map(drop).map_err(Error::Io)
+}
+
+/// Lets the process run beyond its `--timeout`. Does not return if that time has already passed.
+pub(crate) fn cancel_timeout() {
+    *IS_TIMEOUT_CANCELLED.lock() = true;
 }
 
 /// Makes the process exit with status 0 as soon as the reader of stdout goes away, even if the process has

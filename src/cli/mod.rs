@@ -32,8 +32,10 @@ use crate::node::Node;
 use crate::store::placement::Key;
 use common::CommonOptions;
 
+pub(crate) use arguments::duration;
+pub(crate) use delivery::{Signals, collect_signals, make_abortable};
 pub use exit::{Undo, keeps_waiting, undo_at_end};
-pub(crate) use exit::{end_with_reader, say_if_interrupted};
+pub(crate) use exit::{cancel_timeout, end_with_reader, say_if_interrupted};
 pub use limits::LimitOptions;
 pub(crate) use options::network_name;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};

@@ -21,6 +21,7 @@
 
 mod by_node;
 pub(crate) mod liveness;
+mod lock;
 mod pace;
 mod prefix_watch;
 mod refusals;
@@ -55,6 +56,7 @@ use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
 use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
 
+pub use self::lock::Lock;
 pub use self::prefix_watch::{Change, PrefixWatch};
 pub use self::ring::RingClient;
 pub use self::values::{Conditional, Versioned};

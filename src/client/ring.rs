@@ -11,6 +11,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::by_node;
@@ -54,6 +55,8 @@ pub struct RingClient {
     reads: Batcher<Vec<u8>, ReadResult>,
     writes: WriteForwarder,
     ids: WriteIds,
+    /// True once a lock has found out what the cluster does during a network partition.
+    pub(super) knows_split_mode: AtomicBool,
 }
 
 impl RingClient {
@@ -81,17 +84,27 @@ impl RingClient {
         peer: &Location,
         others: &[Location],
     ) -> Result<RingClient, Error> {
-        let router = Arc::new(Router::connect(dialer, peer, others)?);
+        let router = Router::connect(dialer, peer, others)?;
+        Ok(RingClient::with_router(Arc::new(router)))
+    }
+
+    /// Returns a client that shares this client's view of the cluster, but batches its calls separately.
+    pub(super) fn sibling(&self) -> RingClient {
+        RingClient::with_router(self.router.clone())
+    }
+
+    fn with_router(router: Arc<Router>) -> RingClient {
         let watched = router.liveness.watched_dialer();
         let failed = router.clone();
         let on_failed = move |node: &Location, error: &Error| failed.mark_failed(node, error);
         let primaries = Arc::new(Pool::new(watched, split_client, PRIMARY_TIMEOUTS));
-        Ok(RingClient {
+        RingClient {
             reads: router.clone().reader(),
             writes: WriteForwarder::new(primaries, on_failed, |_, _, _| None),
             router,
             ids: WriteIds::default(),
-        })
+            knows_split_mode: AtomicBool::new(false),
+        }
     }
 
     /// Returns the value of `key`, or `None` if it has no value.
@@ -152,7 +165,7 @@ impl RingClient {
         Ok(self.write(key, Some(value.into()), Some(version))?.into())
     }
 
-    /// Like [`put_if`](RingClient::put_if), but the value expires after `ttl`. This is useful for locks.
+    /// Like [`put_if`](RingClient::put_if), but the value expires after `ttl`.
     ///
     /// # Errors
     /// Fails in the same cases as [`put_if`](RingClient::put_if). Check [`Error::may_have_taken_effect`] to

@@ -9,6 +9,7 @@ pub mod storedump;
 pub mod storeget;
 pub mod storelist;
 pub mod storeload;
+pub mod storelock;
 pub mod storeprimer;
 pub mod storeput;
 pub mod storeserver;

@@ -11,7 +11,6 @@ use crate::cli::{self, ClientOptions};
 use crate::error::Error;
 use crate::store::limits::MAX_VALUE;
 use clap::Parser;
-use jiff::{Span, SpanRelativeTo};
 
 /// The `--help` paragraph about the exit statuses.
 const STATUSES: &str = cli::client_statuses!(
@@ -40,7 +39,7 @@ struct Options {
     if_absent: bool,
 
     /// Make the key expire after this time, for example 90s, 10m, 1h30m or 7d
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = cli::duration)]
     ttl: Option<Duration>,
 
     /// Keep the key's present expiry, which a write otherwise removes
@@ -154,20 +153,4 @@ fn read_file(file: &Path) -> Result<Vec<u8>, Error> {
         )),
         other => other,
     })
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    if text.parse::<u64>().is_ok() {
-        return Err(format!(
-            "the duration needs a unit, as in {text}s, {text}m, {text}h or {text}d"
-        ));
-    }
-    let span: Span = text
-        .parse()
-        .or(Err("expected a duration such as 90s, 10m, 1h30m or 7d"))?;
-    let time = span.to_duration(SpanRelativeTo::days_are_24_hours());
-    let time = time.or(Err(
-        "months and years vary in length; use days instead, as in 30d or 365d",
-    ))?;
-    Ok(time.try_into().or(Err("the duration is negative"))?)
 }

@@ -19,13 +19,15 @@ pub enum Feature {
     Updates,
     /// Waiting for a change of a key, or of the keys with a prefix.
     Watches,
+    /// Locks, whose waiters watch a key.
+    Locks,
 }
 
 impl Feature {
     /// Returns true if a node with this feature level supports the feature.
     pub fn is_in(self, level: i32) -> bool {
         match self {
-            Feature::Updates | Feature::Watches => level >= 1,
+            Feature::Updates | Feature::Watches | Feature::Locks => level >= 1,
         }
     }
 
@@ -34,6 +36,7 @@ impl Feature {
         let operations = match self {
             Feature::Updates => "increments, touches and writes that keep the expiry",
             Feature::Watches => "watches",
+            Feature::Locks => "locks",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

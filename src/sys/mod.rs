@@ -8,6 +8,7 @@
 
 mod clock;
 mod files;
+mod host;
 mod net;
 mod random;
 #[cfg(feature = "testing")]
@@ -18,6 +19,7 @@ mod wait;
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
 pub(crate) use files::{free_bytes, is_out_of_space, sync_all, sync_data, sync_directory};
+pub(crate) use host::host_name;
 pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use random::random_bits;
 pub(crate) use wait::wait_while;

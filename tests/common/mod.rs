@@ -91,6 +91,7 @@ pub fn program(name: &str) -> &'static str {
         "storeload" => env!("CARGO_BIN_EXE_storeload"),
         "storedump" => env!("CARGO_BIN_EXE_storedump"),
         "storelist" => env!("CARGO_BIN_EXE_storelist"),
+        "storelock" => env!("CARGO_BIN_EXE_storelock"),
         "storebench" => env!("CARGO_BIN_EXE_storebench"),
         _ => panic!("there is no program {name}"),
     }

@@ -233,6 +233,11 @@ fn the_package_does_what_the_guide_says() {
 }
 
 #[test]
+fn the_package_takes_locks_and_runs_the_recipes() {
+    package_passes("test_locks");
+}
+
+#[test]
 fn the_package_reloads_its_certificate_and_accepts_an_intermediate_ca() {
     package_passes("test_tls");
 }

@@ -15,7 +15,7 @@ use clap::{Args, FromArgMatches};
 use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::hash_ring::point;
 
-const PROGRAMS: [&str; 14] = [
+const PROGRAMS: [&str; 15] = [
     "location",
     "storeserver",
     "storeput",
@@ -28,6 +28,7 @@ const PROGRAMS: [&str; 14] = [
     "storeload",
     "storedump",
     "storelist",
+    "storelock",
     "storebench",
     "locatekeys",
 ];

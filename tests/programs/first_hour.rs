@@ -257,6 +257,7 @@ fn each_help_names_only_the_exit_statuses_of_its_program() {
         ("storeload", "0 2 3 4"),
         ("storedump", "0 2 3 4"),
         ("storelist", "0 2 3 4"),
+        ("storelock", "2 3 4 5 6 126 127 128"),
         ("storebench", "0 2 3 4 130"),
     ] {
         let help = text(&run(name, &["--help"]));

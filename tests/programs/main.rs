@@ -19,5 +19,6 @@ mod readme;
 mod shell;
 mod signals;
 mod storebench;
+mod storelock;
 mod terminal;
 mod updates;

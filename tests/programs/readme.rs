@@ -94,6 +94,11 @@ fn the_restore_drill_prints_what_the_guide_shows() {
 }
 
 #[test]
+fn the_commands_that_take_a_lock_print_what_the_guide_shows() {
+    run_page("src/guide/locks.md", 5, typed_slowly);
+}
+
+#[test]
 fn the_commands_of_the_tls_page_print_what_it_shows() {
     example("certificates");
     run_page("src/guide/tls.md", 25, typed_slowly);

@@ -22,6 +22,11 @@ impl Shell {
         }
     }
 
+    /// The process id of the node.
+    pub fn node_id(&self) -> u32 {
+        self.node.id()
+    }
+
     pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         fs::write(self.folder.path().join(name), bytes).unwrap();
     }

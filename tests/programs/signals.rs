@@ -154,3 +154,13 @@ fn a_deletion_reports_its_progress_and_exits_with_130_on_other_signals() {
     delete.wait_for("interrupted; deleted at least 0 keys");
     assert!(store.get(b"a").unwrap().is_some());
 }
+
+#[test]
+fn ctrl_c_ends_a_locked_command_and_its_script_and_releases_the_lock() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let mut locked = Script::start(&node, "storelock l -- sh -c 'echo started; exec sleep 100'");
+    locked.wait_for("started");
+    locked.stops_at_ctrl_c();
+    let store = StoreClient::new(node.location.clone());
+    assert_eq!(store.get(b"l").unwrap(), None);
+}

@@ -10,6 +10,7 @@
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
 //! | `counters` | what increments were told, and whether each counts once |
 //! | `watcher` | a client that watches a key or a prefix |
+//! | `lockers` | clients that contend for a lock, and their judge |
 //! | `meter` | steady clients that measure the rate at which nodes serve |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `run`, `story` | a process for each seed, and what it prints |
@@ -35,6 +36,7 @@ mod legacy_handler;
 mod legacy_messages;
 #[path = "../../examples/consistency/linearizable.rs"]
 mod linearizable;
+mod lockers;
 mod meter;
 mod rows;
 mod run;

@@ -20,6 +20,7 @@ use crate::counters::Counters;
 use crate::judge::{Judge, bytes_of, value_of};
 use crate::kernel::{self, Host, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::linearizable::Kind;
+use crate::lockers::Lockers;
 use crate::watcher::{Watched, Watcher};
 
 /// The hosts of the clients.
@@ -41,6 +42,7 @@ struct Shared {
     judge: Judge,
     counters: Counters,
     watchers: Mutex<Vec<Watcher>>,
+    lockers: Lockers,
     /// The nodes that new clients know.
     nodes: Mutex<Vec<Host>>,
     /// Client processes that have not ended.
@@ -80,7 +82,25 @@ impl Workload {
                 }
             });
         }
+        for host in &CLIENTS[1..3] {
+            workload.start_locker(*host, Duration::ZERO);
+        }
         workload
+    }
+
+    /// Starts a process that contends for the lock after `pause`. It starts its successor before it exits,
+    /// because only the end of its process stops the renewals of a holder that crashes.
+    fn start_locker(&self, host: Host, pause: Duration) {
+        self.spawn(host, move |workload| {
+            sleep(pause);
+            if workload.0.is_over.load(Relaxed) {
+                return;
+            }
+            if let Ok(store) = RingClient::connect(&location(workload.any_node())) {
+                workload.0.lockers.contend(&store);
+            }
+            workload.start_locker(host, up_to(4_000));
+        });
     }
 
     pub fn judge(&self) -> &Judge {
@@ -177,6 +197,7 @@ impl Workload {
         }
         judge.check();
         self.0.counters.check(&clients[0]);
+        self.0.lockers.check();
         cluster.assert_copies(&judge.keys());
     }
 

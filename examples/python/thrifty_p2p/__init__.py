@@ -9,11 +9,12 @@
 membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
 
 The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, parallel, tls, connection
-and peers. The clients (network, router, watches, status, store) and the node (server, service) build
+and peers. The clients (network, router, watches, locks, status, store) and the node (server, service) build
 on them. `gen` holds the generated Thrift stubs.
 """
 
-from .errors import Conflict, Error, RefusalKind, Refused, Unavailable
+from .errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable
+from .locks import Lock
 from .network import Event, Network
 from .rendezvous import Rendezvous
 from .ring import Ring
@@ -29,6 +30,9 @@ __all__ = [
     "Error",
     "Event",
     "ListedKey",
+    "Lock",
+    "LockBusy",
+    "LockLost",
     "Network",
     "Node",
     "NodeStatus",

@@ -70,6 +70,14 @@ class Conflict(Error):
         return f"nothing was written: {self.key!r} has {has}"
 
 
+class LockBusy(Error):
+    """Somebody else still held a lock when the timeout had passed."""
+
+
+class LockLost(Error):
+    """A lock could not be renewed in time, or its key was changed. Somebody else may hold it now."""
+
+
 def refusal_kind(number: int | None, reason: str) -> RefusalKind:
     """Decodes the kind that a node sent. The reason is consulted only if the node sent no kind."""
     if number is not None:

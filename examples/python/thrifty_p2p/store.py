@@ -16,6 +16,7 @@ from .connection import MAX_VALUE, now
 from .errors import Conflict
 from .gen.diststore.ttypes import ReadResult, Update, UpdateKind, Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
+from .locks import DEFAULT_TTL, Claim, Lock, warn_about_partitions
 from .network import MAX_TIMEOUT, Network
 from .peers import STORE
 from .router import Router, at_serving_node, size_of
@@ -113,6 +114,7 @@ class Store(Network, Generic[V]):
     ) -> None:
         super().__init__(*peers, tls=tls, timeout=timeout)
         self._is_text = text
+        self._knows_split_mode = False
         self._router = Router(self._peers, timeout)
 
     def __getitem__(self, key: Key) -> V:
@@ -242,6 +244,21 @@ class Store(Network, Generic[V]):
     def delete(self, key: Key, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns true if it had a value. `if_version` works as it does in `put`."""
         return bool(self._write(Write(_key(key)), if_version).existed)
+
+    def lock(self, name: Key, *, ttl: float | timedelta = DEFAULT_TTL, timeout: float | None = None) -> Lock:
+        """Takes the lock that is stored in the key `name`. Use the result in a `with` statement.
+
+        The call waits while somebody else holds the lock, or the cluster is unavailable. After `timeout`
+        seconds, which may be 0, it raises `LockBusy` or `Unavailable`. If this process dies, the lock becomes
+        free within `ttl` seconds. Locks are not reentrant.
+
+        Unless the cluster runs with `--on-split stop`, a network partition can give a lock two holders.
+        """
+        deadline = watches.deadline_after(timeout)
+        claim = Claim(self._router, _key(name), (_millis(ttl) or 0) / 1000)
+        if not self._knows_split_mode:
+            self._knows_split_mode = warn_about_partitions(self._peers)
+        return Lock(claim, claim.acquire(deadline))
 
     def get_many(self, keys: Iterable[Key]) -> list[V | None]:
         """Reads several keys in batches. Returns their values in order, with None for each missing key."""

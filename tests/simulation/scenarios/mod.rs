@@ -19,6 +19,7 @@ mod half_alive;
 mod identity;
 mod leases;
 mod limits;
+mod locks;
 mod mixed;
 mod moves;
 mod original;

@@ -1,0 +1,178 @@
+//! Locks, which are built from conditional writes, expiry and watches. The nodes know nothing of them.
+//!
+//! A lock is a key with an expiry, whose value names its holder. [`claim`] has the calls that take, renew and
+//! delete that key. [`lease`] tracks for how long the holder may rely on it, and runs the renewals. The Python
+//! package follows the same rules, so holders in both languages exclude each other.
+
+mod claim;
+mod lease;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use log::warn;
+
+use self::claim::Claim;
+use self::lease::Lease;
+use super::RingClient;
+use super::topology::Target;
+use crate::diststore::TStoreSyncClient;
+use crate::error::Error;
+use crate::store::features::Feature;
+use crate::sys::thread;
+
+/// A lock that this process has taken with [`RingClient::lock`]. A background thread renews it, and dropping it
+/// releases it.
+///
+/// The lock is lost if it cannot be renewed in time, and a lost lock stays lost. Check
+/// [`is_held`](Lock::is_held) before each step of your work. A process can be paused right after that check, so
+/// also pass the [`token`](Lock::token) to the resource that the lock protects.
+#[must_use = "the lock is released when it is dropped"]
+pub struct Lock {
+    token: i64,
+    lease: Arc<Lease>,
+}
+
+impl RingClient {
+    /// Takes the lock `name`, and waits for as long as somebody else holds it or the cluster is unavailable. If
+    /// this process dies, the lock becomes free within `ttl`. [`Lock::DEFAULT_TTL`] suits most uses.
+    ///
+    /// The lock is stored in the key `name`. It is not reentrant, and waiters get it in no particular order.
+    /// Unless the cluster runs with `--on-split stop`, a network partition can give a lock two holders, and the
+    /// first call on this client logs a warning about that.
+    ///
+    /// ```no_run
+    /// use thrifty_p2p::client::{Lock, RingClient};
+    ///
+    /// let store = RingClient::connect(&"localhost:9900".parse()?)?;
+    /// let lock = store.lock(b"leader", Lock::DEFAULT_TTL)?;
+    /// while !lock.wait_until_lost(std::time::Duration::from_secs(1)) {
+    ///     println!("leading with token {}", lock.token());
+    /// }
+    /// # Ok::<(), thrifty_p2p::error::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if `ttl` is not between one second and one day, if the cluster has older or legacy nodes, or if a
+    /// node has no room for the key or for another watcher.
+    pub fn lock(&self, name: &[u8], ttl: Duration) -> Result<Lock, Error> {
+        let lock = self.try_lock(name, ttl, Duration::MAX)?;
+        Ok(lock.expect("a wait without a time limit ends only with the lock"))
+    }
+
+    /// Like [`lock`](RingClient::lock), but returns `None` if somebody else still holds the lock after
+    /// `timeout`, which may be zero. While nodes do not answer, the call can take longer than `timeout`.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`lock`](RingClient::lock), and if the cluster is still unavailable after
+    /// `timeout`.
+    pub fn try_lock(
+        &self,
+        name: &[u8],
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Lock>, Error> {
+        Lock::check_ttl(ttl).map_err(Error::Usage)?;
+        self.require(Feature::Locks)?;
+        self.warn_about_partitions(name);
+        // With a client of its own, a renewal does not queue behind the application's writes.
+        let claim = Claim::new(self.sibling(), name, ttl);
+        let Some(grant) = claim.acquire(timeout)? else {
+            return Ok(None);
+        };
+        let lease = Arc::new(Lease::new(grant.valid_until));
+        let kept = lease.clone();
+        let renewer = thread::Builder::new().name("lock".into());
+        renewer
+            .spawn(move || kept.keep(&claim, grant))
+            .map_err(Error::Io)?;
+        Ok(Some(Lock {
+            token: grant.version,
+            lease,
+        }))
+    }
+
+    /// Logs a warning if the cluster serves on both sides of a partition. Does nothing once a node has answered.
+    fn warn_about_partitions(&self, name: &[u8]) {
+        if self.knows_split_mode.load(Relaxed) {
+            return;
+        }
+        let node = self
+            .primary(name)
+            .unwrap_or_else(|| self.nodes().swap_remove(0));
+        let stats = self
+            .router
+            .call(Target::Proxy(&node), |node| node.stats(false));
+        if let Some(stops) = stats.ok().and_then(|stats| stats.stops_on_split)
+            && !self.knows_split_mode.swap(true, Relaxed)
+            && !stops
+        {
+            warn!(
+                "a network partition can give a lock two holders, because this cluster does not run with \
+                 --on-split stop"
+            );
+        }
+    }
+}
+
+impl Lock {
+    /// A time to live with which a lock outlasts the failure of a node.
+    pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
+    /// Returns the fencing token, which is larger than the token of every earlier holder of this lock. A resource
+    /// can shut out a former holder by refusing any token below the largest that it has seen.
+    pub fn token(&self) -> i64 {
+        self.token
+    }
+
+    /// Returns true if this process still holds the lock. It makes no call.
+    pub fn is_held(&self) -> bool {
+        !self.time_left().is_zero()
+    }
+
+    /// Returns how long this process would still hold the lock if every further renewal failed. It is zero once
+    /// the lock is lost.
+    pub fn time_left(&self) -> Duration {
+        self.lease.time_left()
+    }
+
+    /// Blocks until the lock is lost, or until `timeout` has passed. Returns true if the lock is lost.
+    pub fn wait_until_lost(&self, timeout: Duration) -> bool {
+        !self.lease.outlasts(timeout)
+    }
+
+    /// Releases the lock, as dropping it does. Returns true if it was held until now, and false if it was lost.
+    ///
+    /// If the cluster cannot be reached, this call blocks for no longer than [`time_left`](Lock::time_left), and
+    /// the lock expires by itself.
+    pub fn release(self) -> bool {
+        self.lease.release()
+    }
+
+    /// Checks that a lock can have this time to live.
+    pub(crate) fn check_ttl(ttl: Duration) -> Result<(), String> {
+        if (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(&ttl) {
+            return Ok(());
+        }
+        Err(format!(
+            "the time to live of a lock must be between one second and one day, not {ttl:?}"
+        ))
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.lease.release();
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lock = f.debug_struct("Lock");
+        lock.field("token", &self.token)
+            .field("time_left", &self.time_left())
+            .finish()
+    }
+}

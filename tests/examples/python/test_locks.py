@@ -1,0 +1,95 @@
+"""Do locks exclude each other and report their loss, and do the recipes of the guide work?"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import IS_LONG, SOON, Case, examples_of
+
+from thrifty_p2p import LockBusy, LockLost, Store
+
+
+class LockTest(Case):
+    def start(self) -> Store[bytes]:
+        self.peer = self.node("--bootstrap", "--on-split", "stop")
+        return Store(self.peer)
+
+    def test_the_recipes_print_their_comments(self) -> None:
+        self.start()
+        recipes = examples_of("src/guide/recipes.md")
+        self.assertEqual(len(recipes), 5)
+        runs = [self.spawn(sys.executable, "-c", recipe, peer=self.peer) for recipe in recipes]
+        for recipe, (process, output) in zip(recipes, runs):
+            status = process.wait(SOON)
+            self.assertEqual(output.read_text().splitlines(), re.findall(r"print.*# (.*)", recipe))
+            self.assertEqual(status, 0)
+
+    def test_holders_take_turns_and_their_tokens_grow(self) -> None:
+        store, events = self.start(), []
+
+        def work(_: int) -> None:
+            with store.lock("l") as lock:
+                events.append(lock.token)
+                time.sleep(0.005)
+                events.append(lock.token)
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(work, range(12)))
+        self.assertEqual((events, len(set(events))), (sorted(events), 12))
+        self.assertNotIn("l", store)
+
+    def test_a_held_lock_is_busy_for_python_and_for_storelock(self) -> None:
+        store = self.start()
+        command = [f"{os.environ['PROGRAMS']}/storelock", "-h", self.peer, "-n", "l", "--", "true"]
+        with store.lock("l") as lock:
+            self.assertRaisesRegex(LockBusy, f"process {os.getpid()} on", store.lock, "l", timeout=0)
+            self.assertRaises(LockBusy, store.lock, "l", timeout=0.05)
+            self.assertEqual(subprocess.run(command, capture_output=True).returncode, 5)
+            self.assertFalse(lock.wait_until_lost(0.01))
+        self.assertRaises(LockLost, lock.__enter__)
+        self.assertEqual(subprocess.run(command).returncode, 0)
+        self.assertRaises(ValueError, store.lock, "l", ttl=0.5)
+
+    def test_a_lock_survives_a_new_version_but_not_a_new_value(self) -> None:
+        store = self.start()
+        with store.lock("l"):
+            store.put("l", store["l"], ttl=30)
+        self.assertNotIn("l", store)
+        with self.assertRaises(LockLost), store.lock("l"):
+            store["l"] = "other"
+        self.assertEqual(store["l"], b"other")
+
+    def test_a_forked_child_neither_holds_nor_releases_the_lock(self) -> None:
+        script = """if True:
+            import os, sys
+            from thrifty_p2p import Store
+            with Store().lock("l") as lock:
+                if os.fork() == 0:
+                    sys.exit(lock.is_held)
+                assert os.wait()[1] == 0 and "l" in Store()
+        """
+        self.start()
+        process, output = self.spawn(sys.executable, "-c", script, peer=self.peer)
+        self.assertEqual(process.wait(SOON), 0, output.read_text())
+
+    def test_a_cluster_that_serves_both_sides_of_a_partition_causes_one_warning(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        with self.assertLogs("thrifty_p2p") as logged, store.lock("a"), store.lock("b"):
+            pass
+        self.assertEqual(["--on-split stop" in line for line in logged.output], [True])
+
+    @unittest.skipUnless(IS_LONG, "it waits for a lock to expire")
+    def test_a_lock_renews_itself_and_is_lost_in_time_when_its_node_hangs(self) -> None:
+        lock = self.start().lock("l", ttl=4)
+        self.assertFalse(lock.wait_until_lost(5))
+        self.nodes[self.peer].send_signal(signal.SIGSTOP)
+        self.assertTrue(lock.wait_until_lost(4))
+        self.assertRaises(LockLost, lock.check)
+        self.assertFalse(lock.release())
