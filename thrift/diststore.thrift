@@ -136,7 +136,7 @@ enum UpdateKind {
  */
 struct Update {
     1: UpdateKind kind,
-    2: Write write,
+    2: Write request,
     /** The number that an INCREMENT adds, which may be negative. */
     3: optional i64 amount,
 }

@@ -719,16 +719,16 @@ impl Default for Write {
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Update {
   pub kind: Option<UpdateKind>,
-  pub write: Option<Write>,
+  pub request: Option<Write>,
   /// The number that an INCREMENT adds, which may be negative.
   pub amount: Option<i64>,
 }
 
 impl Update {
-  pub fn new<F1, F2, F3>(kind: F1, write: F2, amount: F3) -> Update where F1: Into<Option<UpdateKind>>, F2: Into<Option<Write>>, F3: Into<Option<i64>> {
+  pub fn new<F1, F2, F3>(kind: F1, request: F2, amount: F3) -> Update where F1: Into<Option<UpdateKind>>, F2: Into<Option<Write>>, F3: Into<Option<i64>> {
     Update {
       kind: kind.into(),
-      write: write.into(),
+      request: request.into(),
       amount: amount.into(),
     }
   }
@@ -768,7 +768,7 @@ impl TSerializable for Update {
     i_prot.read_struct_end()?;
     let ret = Update {
       kind: f_1,
-      write: f_2,
+      request: f_2,
       amount: f_3,
     };
     Ok(ret)
@@ -781,7 +781,7 @@ impl TSerializable for Update {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
-    if let Some(ref fld_var) = self.write {
+    if let Some(ref fld_var) = self.request {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
@@ -800,7 +800,7 @@ impl Default for Update {
   fn default() -> Self {
     Update{
       kind: None,
-      write: None,
+      request: None,
       amount: Some(0),
     }
   }

@@ -31,10 +31,10 @@ def execute(router: Router, update: ttypes.Update, deadline: float) -> ttypes.Wr
 
     for pause in RESTART_PAUSES:
         try:
-            return router.write([update.write], send)[0]
+            return router.write([update.request], send)[0]
         except Refused as e:
             if e.kind is not RefusalKind.ABORTED or now() >= deadline:
                 raise
         time.sleep(pause)
-        update.write.id = None
-    return router.write([update.write], send)[0]
+        update.request.id = None
+    return router.write([update.request], send)[0]

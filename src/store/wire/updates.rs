@@ -29,7 +29,7 @@ pub fn to_updates(requests: &[WriteRequest], writes: Vec<wire::Write>) -> Vec<wi
 /// # Errors
 /// Fails if the kind is unknown, or if the fields do not suit the kind.
 pub fn from_update(update: wire::Update) -> Result<(wire::Write, Option<Update>), DecodeError> {
-    let write = update.write.ok_or("received an update without a write")?;
+    let write = update.request.ok_or("received an update without a write")?;
     let (has_value, has_condition) = (write.value.is_some(), write.if_version.is_some());
     let decoded = match (update.kind, update.amount) {
         (Some(UpdateKind::INCREMENT), Some(amount)) if !has_value && !has_condition => {

@@ -250,21 +250,21 @@ class Update(TBase):
 
     Attributes:
      - kind
-     - write
+     - request
      - amount: The number that an INCREMENT adds, which may be negative.
 
     """
 
     __slots__ = (
         'kind',
-        'write',
+        'request',
         'amount',
     )
 
 
-    def __init__(self, kind=None, write=None, amount=None,):
+    def __init__(self, kind=None, request=None, amount=None,):
         self.kind = kind
-        self.write = write
+        self.request = request
         self.amount = amount
 
 
@@ -1470,7 +1470,7 @@ all_structs.append(Update)
 Update.thrift_spec = (
     None,  # 0
     (1, TType.I32, 'kind', None, None, ),  # 1
-    (2, TType.STRUCT, 'write', [Write, None], None, ),  # 2
+    (2, TType.STRUCT, 'request', [Write, None], None, ),  # 2
     (3, TType.I64, 'amount', None, None, ),  # 3
 )
 all_structs.append(WriteResult)
