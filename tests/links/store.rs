@@ -105,5 +105,9 @@ fn all_links_of_a_node_that_are_slow_and_lossy_cost_no_promise() {
             hosts.lose(0, other, 0.05);
         }
     };
-    check_fault(4, disturb, |_, _| ());
+    // If the links healed before the verdict, the node could go out of service during the final reads.
+    check_fault(4, disturb, |nodes, _| {
+        let is_out = || nodes[0].says("this node is out of service");
+        eventually("the slow node goes out of service", 6 * SOON, is_out);
+    });
 }
