@@ -268,6 +268,15 @@ struct ScannedKeys {
     3: required bool busy,
 }
 
+/** One page of a node's keys, in byte order. It can be empty without being the last page. */
+struct SortedKeys {
+    1: required list<ListedKey> keys,
+    /** The first key that the page does not cover. It is absent in the last page. */
+    2: optional binary next_key,
+    /** True if the node is busy with clients. The caller should pause between pages. */
+    3: required bool busy,
+}
+
 /** How far a node has come in the rebalance to its current placement. */
 enum Phase {
     /** The node sends new writes to the replicas of the new placement too. */
@@ -764,8 +773,8 @@ service Store extends locator.Locator {
      * never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
      * the previous page after that. A key that has a value throughout the listing appears exactly once.
      *
-     * Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
-     * a member does not answer within ten seconds, or if keys may be beyond a network partition.
+     * The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
+     * network partition. While a member lacks `scan_sorted`, every page walks through all keys.
      */
     KeyPage list_keys(1: binary prefix, 2: binary cursor, 3: i32 limit) throws (1: Refused refused),
 
@@ -800,6 +809,12 @@ service Store extends locator.Locator {
      * partition, it throws an application exception instead, because asking again would not help.
      */
     ScannedKeys scan(1: i64 placement_id, 2: Cursor cursor, 3: KeyRange range, 4: bool with_values)
+        throws (1: Refused refused),
+    /**
+     * Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
+     * To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
+     */
+    SortedKeys scan_sorted(1: i64 placement_id, 2: KeyRange range, 3: i32 limit, 4: bool with_values)
         throws (1: Refused refused),
     /**
      * Executes writes at their primary, which assigns their versions. `generation` names the process

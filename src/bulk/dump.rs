@@ -87,7 +87,10 @@ pub(crate) fn dump_as(
     while let Some(chunk) = scan.next_chunk()? {
         let mut pairs = chunk.keys;
         pairs.sort_unstable();
-        pairs.sort_by_cached_key(|pair| point(&pair.key));
+        // Keys with a prefix arrive in byte order, so only that order holds across chunks.
+        if prefix.is_empty() {
+            pairs.sort_by_cached_key(|pair| point(&pair.key));
+        }
         let mut lines = Vec::new();
         for pair in &pairs {
             let value = pair.value.as_deref().unwrap_or_default();

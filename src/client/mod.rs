@@ -233,8 +233,8 @@ impl StoreClient {
     /// keys, and never more than 65,536 keys or 4 MiB. Pass an empty `cursor` for the first page, and the
     /// cursor of the previous page after that.
     ///
-    /// A key that has a value during the whole listing appears in exactly one page. Each call scans all keys
-    /// in the store, so ask for large pages.
+    /// A key that has a value during the whole listing appears in exactly one page. The cost of a call
+    /// depends on the size of its page, unless a member is so old that it must scan all its keys for each page.
     ///
     /// # Errors
     /// Fails if no node can be reached, or if the node refuses the call. A node refuses if a member does not

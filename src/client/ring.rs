@@ -29,7 +29,7 @@ use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
 use crate::store::placement::{Key, Placement};
-use crate::store::reading::list::list;
+use crate::store::reading::list::{PageLimits, list};
 use crate::store::reading::network_scan::{Network, SETTLE_TIMEOUT};
 use crate::store::request::{
     Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
@@ -43,6 +43,14 @@ pub use super::values::Mutation;
 
 /// The maximum total size of the keys in one page of a listing, in bytes.
 const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;
+
+/// The page size of a command that reads all pages. Small pages let its output start at once, but they are only
+/// affordable if the members can look up keys in order.
+const PAGE_OF_MANY: PageLimits = PageLimits {
+    keys: 10_000,
+    keys_if_unsorted: 2_000_000,
+    bytes: MAX_LISTED_BYTES,
+};
 
 /// A client that sends each call directly to the key's primary. It can be shared between threads.
 ///
@@ -390,18 +398,32 @@ impl RingClient {
     /// keys, and never more than 256 MiB. Pass an empty `cursor` for the first page, and the cursor of the
     /// previous page after that.
     ///
-    /// A key that has a value during the whole listing appears in exactly one page. Each call scans all keys
-    /// in the store, so ask for large pages. During a rebalance, the call waits for up to two minutes.
+    /// A key that has a value during the whole listing appears in exactly one page. The cost of a call
+    /// depends on the size of its page, unless a member is so old that it must scan all its keys for each page.
+    /// During a rebalance, the call waits for up to two minutes.
     ///
     /// # Errors
     /// Fails if a member does not reply or does not finish rebalancing in time, or if some keys may be on the
     /// other side of a network partition.
     pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
-        let limits = (max_keys, MAX_LISTED_BYTES);
+        self.list_within(prefix, cursor, PageLimits::new(max_keys, MAX_LISTED_BYTES))
+    }
+
+    /// Works like [`list`](RingClient::list), with the page size that suits a caller that reads all pages.
+    pub(crate) fn list_next(&self, prefix: &[u8], cursor: &[u8]) -> Result<KeyPage, Error> {
+        self.list_within(prefix, cursor, PAGE_OF_MANY)
+    }
+
+    fn list_within(
+        &self,
+        prefix: &[u8],
+        cursor: &[u8],
+        limits: PageLimits,
+    ) -> Result<KeyPage, Error> {
         let deadline = || Instant::now() + SETTLE_TIMEOUT;
         match list(self, (prefix, cursor), limits, deadline) {
             Err(Error::NoPeer(_)) if self.router.is_relayed() => {
-                list_through_node(self, prefix, cursor, max_keys)
+                list_through_node(self, prefix, cursor, limits.keys_if_unsorted)
             }
             page => page,
         }

@@ -1,10 +1,11 @@
 //! `Scan`: reads all keys with a prefix, from the members if possible and otherwise through one node.
 //!
-//! A [`NetworkScan`] calls every member. If the client relays, it lets its node collect pages of keys instead,
-//! and then reads their values. That is slower, because each page takes a scan of the whole store.
+//! A [`SortedScan`] reads only the keys with the prefix. A [`NetworkScan`] walks through all keys, which is cheaper
+//! if there is no prefix, and which older members support too. Both call every member. If the client relays, it
+//! lets its node collect pages of keys instead, and then reads their values.
 //!
-//! A scan can change to pages at any point. It then skips the keys of the stripes that it has already returned,
-//! so a key that exists during the whole scan is still read exactly once.
+//! A scan can change to the next of these three ways at any point. It then skips the keys and the stripes that it
+//! has already covered, so a key that exists during the whole scan is still read exactly once.
 
 use std::collections::VecDeque;
 use std::mem::replace;
@@ -19,6 +20,7 @@ use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
 use crate::error::Error;
 use crate::store::placement::Key;
 use crate::store::reading::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
+use crate::store::reading::sorted_scan::SortedScan;
 use crate::store::table::{STRIPES, stripe_of};
 use crate::sys::{Instant, thread};
 
@@ -27,6 +29,8 @@ pub(crate) struct Scan<'a> {
     client: &'a RingClient,
     prefix: &'a [u8],
     with_values: bool,
+    /// The scan that is used until it fails. `direct` then continues where it has stopped.
+    sorted: Option<SortedScan<'a, RingClient>>,
     direct: NetworkScan<'a, RingClient>,
     /// The state of the listing that has replaced `direct`, if one has.
     listing: Option<Listing>,
@@ -44,7 +48,10 @@ impl<'a> Scan<'a> {
     pub fn new(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
         let range = KeyRange::new(prefix.to_vec(), None, None);
         let direct = NetworkScan::new(client, range, with_values);
+        let sorted =
+            (!prefix.is_empty()).then(|| SortedScan::new(client, (prefix, b""), with_values));
         Scan {
+            sorted,
             client,
             prefix,
             with_values,
@@ -58,6 +65,20 @@ impl<'a> Scan<'a> {
     /// # Errors
     /// Fails in the same cases as [`RingClient::list`].
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, Error> {
+        if let Some(sorted) = &mut self.sorted {
+            match sorted.next_keys(usize::MAX, Instant::now() + SETTLE_TIMEOUT) {
+                Ok(keys) => {
+                    // Keys in byte order do not follow the stripes, so all stripes end with the last key.
+                    let stripes = if sorted.next.is_none() { STRIPES } else { 0 };
+                    return Ok(keys.map(|keys| Chunk { keys, stripes }));
+                }
+                Err(Error::NoPeer(_)) if self.client.router.is_relayed() => (),
+                Err(e) if e.is_unknown_method() => (),
+                Err(e) => return Err(e),
+            }
+            self.direct.range.first = sorted.next.take();
+            self.sorted = None;
+        }
         if self.listing.is_none() {
             match self.direct.next_chunk(Instant::now() + SETTLE_TIMEOUT) {
                 Err(Error::NoPeer(_)) if self.client.router.is_relayed() => (),
@@ -67,7 +88,7 @@ impl<'a> Scan<'a> {
         let first_stripe = self.direct.next_stripe();
         let listing = self.listing.get_or_insert_with(|| Listing {
             keys: VecDeque::new(),
-            cursor: Some(Vec::new()),
+            cursor: Some(self.direct.range.first.clone().unwrap_or_default()),
         });
         if listing.keys.is_empty() {
             let Some(cursor) = &listing.cursor else {

@@ -1857,6 +1857,100 @@ impl TSerializable for ScannedKeys {
 }
 
 //
+// SortedKeys
+//
+
+/// One page of a node's keys, in byte order. It can be empty without being the last page.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct SortedKeys {
+  pub keys: Vec<ListedKey>,
+  /// The first key that the page does not cover. It is absent in the last page.
+  pub next_key: Option<Vec<u8>>,
+  /// True if the node is busy with clients. The caller should pause between pages.
+  pub busy: bool,
+}
+
+impl SortedKeys {
+  pub fn new<F2>(keys: Vec<ListedKey>, next_key: F2, busy: bool) -> SortedKeys where F2: Into<Option<Vec<u8>>> {
+    SortedKeys {
+      keys,
+      next_key: next_key.into(),
+      busy,
+    }
+  }
+}
+
+impl TSerializable for SortedKeys {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<SortedKeys> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<ListedKey>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_6 = ListedKey::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_6);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("SortedKeys.keys", &f_1)?;
+    verify_required_field_exists("SortedKeys.busy", &f_3)?;
+    let ret = SortedKeys {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      next_key: f_2,
+      busy: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.keys.len() as i32))?;
+    for e in &self.keys {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    if let Some(ref fld_var) = self.next_key {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+    o_prot.write_bool(self.busy)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // ServerStats
 //
 
@@ -2257,8 +2351,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_6 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_6);
+            let list_elem_7 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_7);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -2275,8 +2369,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_7 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_7);
+            let list_elem_8 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_8);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -2297,8 +2391,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_8 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_8);
+            let list_elem_9 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_9);
           }
           i_prot.read_list_end()?;
           f_17 = Some(val);
@@ -2311,9 +2405,9 @@ impl TSerializable for NodeStats {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<String, String> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_9 = i_prot.read_string()?;
-            let map_val_10 = i_prot.read_string()?;
-            val.insert(map_key_9, map_val_10);
+            let map_key_10 = i_prot.read_string()?;
+            let map_val_11 = i_prot.read_string()?;
+            val.insert(map_key_10, map_val_11);
           }
           i_prot.read_map_end()?;
           f_31 = Some(val);
@@ -2326,8 +2420,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_11 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_11);
+            let list_elem_12 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
           }
           i_prot.read_list_end()?;
           f_33 = Some(val);
@@ -2340,8 +2434,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_12 = i_prot.read_string()?;
-            val.push(list_elem_12);
+            let list_elem_13 = i_prot.read_string()?;
+            val.push(list_elem_13);
           }
           i_prot.read_list_end()?;
           f_35 = Some(val);
@@ -2891,8 +2985,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_13 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
+            let list_elem_14 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_14);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -3199,8 +3293,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_14);
+            let list_elem_15 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3302,8 +3396,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
+            let list_elem_16 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3312,8 +3406,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_16);
+            let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3489,8 +3583,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = i_prot.read_i64()?;
-            val.push(list_elem_17);
+            let list_elem_18 = i_prot.read_i64()?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3736,13 +3830,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_18: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_19: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_18.push(list_elem_19);
+              let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_19.push(list_elem_20);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_18);
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3767,8 +3861,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4107,9 +4201,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_21 = i_prot.read_i32()?;
-            let map_val_22 = i_prot.read_i64()?;
-            val.insert(map_key_21, map_val_22);
+            let map_key_22 = i_prot.read_i32()?;
+            let map_val_23 = i_prot.read_i64()?;
+            val.insert(map_key_22, map_val_23);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -4227,8 +4321,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4241,8 +4335,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = i_prot.read_i64()?;
-            val.push(list_elem_24);
+            let list_elem_25 = i_prot.read_i64()?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4383,8 +4477,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4401,8 +4495,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = i_prot.read_i32()?;
-            val.push(list_elem_26);
+            let list_elem_27 = i_prot.read_i32()?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4411,8 +4505,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = i_prot.read_i32()?;
-            val.push(list_elem_27);
+            let list_elem_28 = i_prot.read_i32()?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -4707,8 +4801,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4831,8 +4925,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = i_prot.read_bytes()?;
-            val.push(list_elem_29);
+            let list_elem_30 = i_prot.read_bytes()?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5151,8 +5245,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5161,8 +5255,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5438,8 +5532,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = i_prot.read_i64()?;
-            val.push(list_elem_32);
+            let list_elem_33 = i_prot.read_i64()?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5631,8 +5725,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = i_prot.read_i64()?;
-            val.push(list_elem_33);
+            let list_elem_34 = i_prot.read_i64()?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5641,8 +5735,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -5651,8 +5745,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -5661,8 +5755,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -5671,8 +5765,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -6037,8 +6131,8 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
   /// the previous page after that. A key that has a value throughout the listing appears exactly once.
   /// 
-  /// Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
-  /// a member does not answer within ten seconds, or if keys may be beyond a network partition.
+  /// The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
+  /// network partition. While a member lacks `scan_sorted`, every page walks through all keys.
   fn list_keys(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
   /// Reads a key like `fetch`, but first waits until its version differs from `version`. For this
   /// comparison, a key without a value has version 0. A deletion and an expiry count as changes.
@@ -6068,6 +6162,12 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// all members with the same placement id sees every key once. If keys may be beyond a network
   /// partition, it throws an application exception instead, because asking again would not help.
   fn scan(&mut self, placement_id: i64, cursor: Cursor, range: KeyRange, with_values: bool) -> thrift::Result<ScannedKeys>;
+  /// Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
+  /// To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
+  #[allow(unused_variables)]
+  fn scan_sorted(&mut self, placement_id: i64, range: KeyRange, limit: i32, with_values: bool) -> thrift::Result<SortedKeys> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method scan_sorted"))
+  }
   /// Executes writes at their primary, which assigns their versions. `generation` names the process
   /// that the caller expects. A process that has been declared down since then does nothing, because
   /// the caller may have turned to another primary. With no writes, the call just returns the clock.
@@ -6617,6 +6717,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn scan_sorted(&mut self, placement_id: i64, range: KeyRange, limit: i32, with_values: bool) -> thrift::Result<SortedKeys> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("scan_sorted", TMessageType::Call, self.sequence_number());
+        let call_args = StoreScanSortedArgs { placement_id, range, limit, with_values };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("scan_sorted", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreScanSortedResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn write_as_primary(&mut self, writes: Vec<Write>, generation: i64) -> thrift::Result<PrimaryReply> {
     (
       {
@@ -7081,8 +7208,8 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
   /// the previous page after that. A key that has a value throughout the listing appears exactly once.
   /// 
-  /// Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
-  /// a member does not answer within ten seconds, or if keys may be beyond a network partition.
+  /// The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
+  /// network partition. While a member lacks `scan_sorted`, every page walks through all keys.
   fn handle_list_keys(&self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
   /// Reads a key like `fetch`, but first waits until its version differs from `version`. For this
   /// comparison, a key without a value has version 0. A deletion and an expiry count as changes.
@@ -7112,6 +7239,12 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// all members with the same placement id sees every key once. If keys may be beyond a network
   /// partition, it throws an application exception instead, because asking again would not help.
   fn handle_scan(&self, placement_id: i64, cursor: Cursor, range: KeyRange, with_values: bool) -> thrift::Result<ScannedKeys>;
+  /// Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
+  /// To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
+  #[allow(unused_variables)]
+  fn handle_scan_sorted(&self, placement_id: i64, range: KeyRange, limit: i32, with_values: bool) -> thrift::Result<SortedKeys> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method scan_sorted"))
+  }
   /// Executes writes at their primary, which assigns their versions. `generation` names the process
   /// that the caller expects. A process that has been declared down since then does nothing, because
   /// the caller may have turned to another primary. With no writes, the call just returns the clock.
@@ -7225,6 +7358,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_scan(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_scan(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_scan_sorted(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_scan_sorted(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_write_as_primary(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_write_as_primary(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -8357,6 +8493,66 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_scan_sorted<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreScanSortedArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_scan_sorted(args.placement_id, args.range, args.limit, args.with_values) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("scan_sorted", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreScanSortedResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreScanSortedResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("scan_sorted", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("scan_sorted", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("scan_sorted", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("scan_sorted", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_write_as_primary<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreWriteAsPrimaryArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_write_as_primary(args.writes, args.generation) {
@@ -9247,6 +9443,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "scan" => {
         self.process_scan(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "scan_sorted" => {
+        self.process_scan_sorted(message_ident.sequence_number, i_prot, o_prot)
       },
       "write_as_primary" => {
         self.process_write_as_primary(message_ident.sequence_number, i_prot, o_prot)
@@ -10650,8 +10849,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10726,8 +10925,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10795,8 +10994,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -10871,8 +11070,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -10940,8 +11139,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = i_prot.read_bytes()?;
-            val.push(list_elem_42);
+            let list_elem_43 = i_prot.read_bytes()?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11016,8 +11215,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -11774,6 +11973,164 @@ impl StoreScanResult {
 }
 
 //
+// StoreScanSortedArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreScanSortedArgs {
+  placement_id: i64,
+  range: KeyRange,
+  limit: i32,
+  with_values: bool,
+}
+
+impl StoreScanSortedArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreScanSortedArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<KeyRange> = None;
+    let mut f_3: Option<i32> = None;
+    let mut f_4: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = KeyRange::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreScanSortedArgs.placement_id", &f_1)?;
+    verify_required_field_exists("StoreScanSortedArgs.range", &f_2)?;
+    verify_required_field_exists("StoreScanSortedArgs.limit", &f_3)?;
+    verify_required_field_exists("StoreScanSortedArgs.with_values", &f_4)?;
+    let ret = StoreScanSortedArgs {
+      placement_id: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      range: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      limit: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      with_values: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.placement_id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+    self.range.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.limit)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+    o_prot.write_bool(self.with_values)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreScanSortedResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreScanSortedResult {
+  result_value: Option<SortedKeys>,
+  refused: Option<Refused>,
+}
+
+impl StoreScanSortedResult {
+  fn ok_or(self) -> thrift::Result<SortedKeys> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreScanSorted"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreScanSortedResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<SortedKeys> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = SortedKeys::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreScanSortedResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreWriteAsPrimaryArgs
 //
 
@@ -11799,8 +12156,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11945,8 +12302,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12321,8 +12678,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -12601,8 +12958,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_48 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12677,8 +13034,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_49 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -12748,8 +13105,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = i_prot.read_bytes()?;
-            val.push(list_elem_49);
+            let list_elem_50 = i_prot.read_bytes()?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12833,8 +13190,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_51 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

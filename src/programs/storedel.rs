@@ -18,9 +18,6 @@ use crate::error::Error;
 use crate::plural::counted;
 use crate::store::placement::Key;
 
-/// The number of keys that are listed at a time.
-const PAGE: usize = 2_000_000;
-
 /// The number of keys that are deleted at a time. It is small enough for a busy host to answer in time.
 const BATCH: usize = 1_000;
 
@@ -126,7 +123,7 @@ fn delete_prefix(
 ) -> Result<ExitCode, Error> {
     let mut cursor = (is_confirmed || ask(client.count(prefix)?, prefix)?).then(Vec::new);
     while let Some(from) = cursor {
-        let page = client.list(prefix, &from, PAGE)?;
+        let page = client.list_next(prefix, &from)?;
         let keys = Vec::from_iter(page.keys.iter().map(|listed| &listed.key[..]));
         delete(client, &keys, deleted)?;
         cursor = page.cursor;

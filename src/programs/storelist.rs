@@ -13,9 +13,6 @@ use crate::error::Error;
 use clap::Parser;
 use serde_json::json;
 
-/// The maximum number of keys that are sorted in memory at a time.
-const MAX_KEYS: usize = 2_000_000;
-
 /// List the keys that start with PREFIX, one per line, in byte order
 ///
 /// Special bytes are escaped in the same way as by `storedump`. A key that exists for the whole duration of
@@ -84,7 +81,7 @@ fn print_keys(
 ) -> Result<(), Error> {
     let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
-        let page = client.list(prefix, &from, MAX_KEYS)?;
+        let page = client.list_next(prefix, &from)?;
         if from.is_empty() && page.keys.is_empty() && page.cursor.is_none() {
             cli::warn_if_pattern(prefix);
         }

@@ -13,7 +13,7 @@ use super::placement::NodeId;
 use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
-use super::table::Cursor;
+use super::table::{Cursor, STRIPES};
 use crate::error::Error;
 use crate::sys::{Mutex, thread};
 
@@ -115,13 +115,14 @@ fn expire_values(store: &Store) {
     let (mut cursor, mut memory_log) = (Cursor::default(), MemoryLog::default());
     while store.view.wait_until_in_service() {
         // After the end of the table, or after an error, the scan starts again from the beginning.
-        cursor = match store.expiry.expire_part(&cursor) {
+        cursor = match store.expiry.expire_part(&cursor, STRIPES) {
             Ok(next) => next.unwrap_or_default(),
             Err(why) => {
                 debug!("could not delete expired values: {why}");
                 Cursor::default()
             }
         };
+        store.dedup.recent.drop_expired(store.view.clock_ms());
         store.coordinator.full_disks.refresh(&store.peers);
         memory_log.update(store.storage.full_memory());
         store.dedup.sums.drop_old(store.view.clock_ms());

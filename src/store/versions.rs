@@ -25,7 +25,7 @@ pub struct Entry {
     pub value: Option<Value>,
 }
 
-/// The bytes of a value. They usually share one allocation with the key, which is how the table stores them.
+/// The bytes of a value. They usually share one allocation with the key, which is how the table stores large values.
 /// Cloning is cheap, so several connections can send the same value at once.
 #[derive(Clone)]
 pub struct Value {
@@ -99,11 +99,6 @@ impl Value {
     /// Returns the key that shares the allocation, or an empty slice if there is none.
     pub(super) fn key(&self) -> &[u8] {
         &self.bytes[..self.key_len as usize]
-    }
-
-    /// Returns the size of the allocation in bytes.
-    pub(super) fn size(&self) -> usize {
-        self.bytes.len()
     }
 }
 

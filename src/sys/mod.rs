@@ -1,4 +1,4 @@
-//! The interface to the operating system: clocks, randomness, threads, locks, sockets and file syncs.
+//! The interface to the operating system: clocks, randomness, memory, threads, locks, sockets and file syncs.
 //!
 //! In a release build, these are the types from the standard library, parking_lot and arc-swap. With the
 //! `testing` feature, they are wrappers (in `simulated`) that call the simulator if the process has one. A
@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod buffer;
 mod clock;
 mod files;
 mod host;
@@ -16,6 +17,7 @@ mod random;
 pub mod simulated;
 mod wait;
 
+pub(crate) use buffer::Buffer;
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
 pub(crate) use files::{free_bytes, is_out_of_space, sync_all, sync_data, sync_directory};

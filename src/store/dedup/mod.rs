@@ -23,6 +23,7 @@
 //! This module calls `cluster`, `storage` and `lookup`.
 
 pub(super) mod deduplicator;
+mod records;
 pub mod result_cache;
 pub(super) mod skipped;
 mod sums;

@@ -14,9 +14,7 @@
 //! primary caches such a result. It also sends the result to all replicas, before it answers the client, if
 //! earlier attempts may have gone to other processes and the condition can still become true.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
-
+use super::records::{MAX_RECORDS, Record, Records};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::sys::{Mutex, MutexGuard};
 
@@ -65,7 +63,7 @@ pub enum WriteStatus {
 const RETENTION_MS: u64 = 30_000;
 
 /// The maximum number of writes in one shard. All shards together hold about a million writes.
-const MAX_IN_SHARD: usize = 65_536;
+const MAX_IN_SHARD: usize = MAX_RECORDS;
 
 /// The number of separately locked parts of the cache. Sharding keeps threads from waiting for each other.
 const SHARDS: usize = 16;
@@ -94,26 +92,10 @@ pub struct ResultCache {
 
 #[derive(Debug, Default)]
 struct Shard {
-    records: HashMap<WriteId, Record>,
-    /// The write ids in the order in which they were added, each with the time when it was first cached.
-    order: VecDeque<(u64, WriteId)>,
-    /// How many ids have been removed from the front of `order`. This is also the number of the first id that
-    /// is left, so the position of a write stays valid when older writes are evicted.
-    evicted: u64,
+    records: Records,
     /// A full shard evicts writes before they expire. This is the time when the newest of those writes was
     /// cached.
     evicted_early_until: Option<u64>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Record {
-    /// Never `Unknown` or `Forgotten`, because those statuses describe writes that have no record.
-    status: WriteStatus,
-    /// The point of the write's key on the ring. It is 0 while the status is `AskedFor`.
-    point: u32,
-    /// True if `ResultCache::learn` has confirmed that the write committed with this result. `forget` never
-    /// removes a confirmed result.
-    is_confirmed: bool,
 }
 
 impl ResultCache {
@@ -128,7 +110,7 @@ impl ResultCache {
         let mut shard = self.shard(id);
         // An `AskedFor` record blocks the write too. Two nodes may have asked each other at the same time and
         // both heard that the write is unknown. Without this check, both nodes would execute it.
-        let may_begin = !shard.records.contains_key(&id);
+        let may_begin = shard.records.find(id).is_none();
         if may_begin {
             shard.record(id, (WriteStatus::Running, point), now_ms, now_ms);
         }
@@ -146,7 +128,10 @@ impl ResultCache {
     /// result for the write, only a newer rollback replaces it.
     pub fn learn(&self, write: &CachedResult, now_ms: u64) {
         let mut shard = self.shard(write.id);
-        let status = shard.records.get(&write.id).map(|record| record.status);
+        let status = shard
+            .records
+            .find(write.id)
+            .map(|(_, record)| record.status);
         let is_news = match status {
             // A replica that was down may have missed the rollback of a write. If it kept its own result, it
             // would acknowledge a retry although the write has no effect.
@@ -164,8 +149,9 @@ impl ResultCache {
         }
         // The write is committed, so it has taken effect. Marking the result as confirmed keeps `forget` from
         // dropping it if this node later suspects that the write was skipped and had no effect.
-        if let Some(record) = shard.records.get_mut(&write.id) {
+        if let Some((number, mut record)) = shard.records.find(write.id) {
             record.is_confirmed |= record.status == WriteStatus::Known(write.outcome);
+            shard.records.set(number, record);
         }
     }
 
@@ -239,7 +225,15 @@ impl ResultCache {
     pub fn is_empty(&self) -> bool {
         self.shards
             .iter()
-            .all(|shard| shard.lock().order.is_empty())
+            .all(|shard| shard.lock().records.len() == 0)
+    }
+
+    /// Evicts the expired writes and frees their memory. Call this regularly, because otherwise only a new write
+    /// evicts older ones.
+    pub fn drop_expired(&self, now_ms: u64) {
+        for shard in &self.shards {
+            while shard.lock().drop_some_expired(now_ms) {}
+        }
     }
 
     /// Removes all writes from the cache.
@@ -258,7 +252,7 @@ impl ResultCache {
 impl Shard {
     /// Returns the status of a write whose first attempt started at `started_ms` or later.
     fn look_up(&self, id: WriteId, started_ms: u64) -> WriteStatus {
-        if let Some(record) = self.records.get(&id) {
+        if let Some((_, record)) = self.records.find(id) {
             return record.status;
         }
         // If the write started after the newest evicted write was cached, it cannot have been evicted, so it
@@ -274,29 +268,39 @@ impl Shard {
     fn record(&mut self, id: WriteId, (status, point): (WriteStatus, u32), at: u64, now_ms: u64) {
         self.evict(now_ms);
         let record = Record {
+            id,
+            at,
             status,
             point,
             is_confirmed: false,
         };
-        match self.records.entry(id) {
+        match self.records.find(id) {
             // A replica can receive the same write twice, for example after its primary has died. Replacing
             // the record would reset `is_confirmed`, and `forget` could then drop a valid result.
-            Entry::Occupied(existing) if existing.get().status == status => (),
-            Entry::Occupied(mut existing) => {
-                existing.insert(record);
-            }
-            Entry::Vacant(vacant) => {
-                vacant.insert(record);
-                self.order.push_back((at, id));
-            }
+            Some((_, existing)) if existing.status == status => (),
+            Some((number, Record { at, .. })) => self.records.set(number, Record { at, ..record }),
+            None => self.records.push(record),
         }
+    }
+
+    /// Evicts up to `LOCKED_SCAN` expired writes. Returns true if there may be more.
+    fn drop_some_expired(&mut self, now_ms: u64) -> bool {
+        for _ in 0..LOCKED_SCAN {
+            let oldest = self.records.oldest();
+            if oldest.is_none_or(|record| record.at + RETENTION_MS >= now_ms) {
+                self.records.shrink();
+                return false;
+            }
+            self.records.pop();
+        }
+        true
     }
 
     /// Evicts the oldest writes until the oldest remaining write is unexpired and there is room for one more.
     fn evict(&mut self, now_ms: u64) {
-        while let Some((at, oldest)) = self.order.front().copied() {
+        while let Some(Record { at, .. }) = self.records.oldest() {
             let has_expired = at + RETENTION_MS < now_ms;
-            if !has_expired && self.order.len() < MAX_IN_SHARD {
+            if !has_expired && self.records.len() < MAX_IN_SHARD {
                 break;
             }
             // A retry of this write may still arrive. It must find `Forgotten` instead of `Unknown`, or the
@@ -304,19 +308,17 @@ impl Shard {
             if !has_expired {
                 self.evicted_early_until = self.evicted_early_until.max(Some(at));
             }
-            self.order.pop_front();
-            self.evicted += 1;
-            self.records.remove(&oldest);
+            self.records.pop();
         }
     }
 
     /// Removes the record of a write if it has this status and is not confirmed.
     fn forget_if(&mut self, id: WriteId, status: WriteStatus) {
-        if let Some(record) = self.records.get(&id)
+        if let Some((number, record)) = self.records.find(id)
             && record.status == status
             && !record.is_confirmed
         {
-            self.records.remove(&id);
+            self.records.remove(number);
         }
     }
 
@@ -325,30 +327,26 @@ impl Shard {
     /// examine.
     fn scan(&self, first: u64, now_ms: u64) -> (Vec<CachedResult>, Option<u64>) {
         // The write with that number may have been evicted since the previous scan.
-        let first = first.max(self.evicted);
-        let start = usize::try_from(first - self.evicted).unwrap_or(usize::MAX);
-        let ids = self.order.iter().skip(start).take(LOCKED_SCAN);
-        let count = ids.len();
+        let numbers = self.records.numbers();
+        let first = first.max(numbers.start);
+        let end = numbers.end.min(first + LOCKED_SCAN as u64);
         let mut results = Vec::new();
-        for (at, id) in ids {
-            // `forget_if` removes a record but leaves its id in `order`.
-            let Some(record) = self.records.get(id) else {
-                continue;
-            };
-            let age_ms = now_ms.saturating_sub(*at);
+        for number in first..end {
+            let record = self.records.get(number);
+            let age_ms = now_ms.saturating_sub(record.at);
             // A write is retried for at most `ATTEMPT_LIFETIME_MS`, so older results are left out.
             if let WriteStatus::Known(outcome) = record.status
                 && age_ms < ATTEMPT_LIFETIME_MS
             {
                 results.push(CachedResult {
-                    id: *id,
+                    id: record.id,
                     point: record.point,
                     outcome,
                     age_ms,
                 });
             }
         }
-        let next = (count > 0).then_some(first + count as u64);
+        let next = (first < end).then_some(end);
         (results, next)
     }
 }

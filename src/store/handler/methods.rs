@@ -217,6 +217,17 @@ impl StoreSyncHandler for StoreHandler {
             .scan(placement_id as u64, &cursor, &range, with_values)
     }
 
+    fn handle_scan_sorted(
+        &self,
+        placement_id: i64,
+        range: wire::KeyRange,
+        limit: i32,
+        with_values: bool,
+    ) -> thrift::Result<wire::SortedKeys> {
+        self.scanner
+            .scan_sorted(placement_id as u64, &range, limit, with_values)
+    }
+
     fn handle_write_as_primary(
         &self,
         writes: Vec<wire::Write>,

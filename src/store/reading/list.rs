@@ -1,17 +1,12 @@
 //! Listing: returns the keys of a store that start with a prefix, sorted by their bytes.
 //!
-//! A table is ordered by the hashes of its keys, so no node can look up the next key in byte order. Each page of
-//! a listing therefore takes a scan of all keys on all members ([`NetworkScan`]). The node or client that runs
-//! the listing keeps the smallest keys from the cursor on, as many as fit in the page. It tells the members
-//! where the page ends so far, and they leave out the keys beyond that point.
+//! A page is the beginning of a `SortedScan`, so its cost depends on its size and not on the size of the store. A
+//! node keeps no state between two pages.
 //!
-//! With this design, a node keeps no state between two pages, a key costs nothing until somebody lists it, and
-//! the size of the page bounds the memory. The price is that even a small page takes a scan of all keys.
-//! `storelist` asks for two million keys at a time, so it scans most stores only once.
-//!
-//! The alternatives cost more. An index in byte order would make pages cheap, but it would add a third to the
-//! memory of every small key and slow down every write. Snapshots of listings would need limits on their number,
-//! size and lifetime.
+//! A member of an older release cannot look up keys in byte order. While the cluster has such a member, each page
+//! takes a scan of all keys on all members ([`NetworkScan`]). The node or client that runs the listing keeps the
+//! smallest keys from the cursor on, as many as fit in the page. It tells the members where the page ends so far,
+//! and they leave out the keys beyond that point.
 //!
 //! A cursor is the smallest key that the next page may contain. Pages do not overlap, and each page contains
 //! every key in its range that had a value throughout its scan. A key that has a value during the whole listing
@@ -21,6 +16,7 @@ use std::sync::Arc;
 
 use super::network_scan::{Network, NetworkScan};
 use super::scan::OVERHEAD;
+use super::sorted_scan::SortedScan;
 use crate::batches::fitting;
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::error::Error;
@@ -39,6 +35,28 @@ const MAX_PAGE_KEYS: usize = 65_536;
 /// The maximum size of the keys in a page that a node returns, in bytes.
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
+/// Pages with up to this many keys are cheap, so a node builds any number of them at the same time.
+const SMALL_PAGE_KEYS: usize = 1_000;
+
+/// The limits on the size of a page. One key always fits.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PageLimits {
+    pub keys: usize,
+    /// Replaces `keys` if the page takes a scan of all keys. A caller that wants all pages sets it much higher.
+    pub keys_if_unsorted: usize,
+    pub bytes: usize,
+}
+
+impl PageLimits {
+    pub fn new(keys: usize, bytes: usize) -> PageLimits {
+        PageLimits {
+            keys,
+            keys_if_unsorted: keys,
+            bytes,
+        }
+    }
+}
+
 /// The smallest keys that a scan has found so far, limited to the size of one page.
 struct Selection {
     keys: Vec<ListedKey>,
@@ -51,13 +69,37 @@ struct Selection {
 }
 
 impl Selection {
-    /// Adds keys, which must all be smaller than `end`, and drops the largest keys if the page overflows.
+    fn new(max_keys: usize, max_bytes: usize) -> Selection {
+        Selection {
+            keys: Vec::new(),
+            bytes: 0,
+            max_keys: max_keys.max(1),
+            max_bytes,
+            end: None,
+        }
+    }
+
+    /// Adds keys, which must all be smaller than `end`, and drops the largest keys if the page overflows by far.
     fn add(&mut self, keys: Vec<ListedKey>) {
         self.bytes += keys.iter().map(size).sum::<usize>();
         self.keys.extend(keys);
-        if self.keys.len() > self.max_keys || self.bytes > self.max_bytes {
+        // If every small overflow led to a sort, the work would grow with the square of the number of keys.
+        let is_far_above = |size: usize, max: usize| size.saturating_sub(max) > max / 4;
+        if is_far_above(self.keys.len(), self.max_keys) || is_far_above(self.bytes, self.max_bytes)
+        {
             self.leave_out_the_largest();
         }
+    }
+
+    /// Returns true if a key has been found that does not fit into the page.
+    fn overflows(&self) -> bool {
+        let has_too_many_bytes = self.bytes > self.max_bytes && self.keys.len() > 1;
+        self.end.is_some() || self.keys.len() > self.max_keys || has_too_many_bytes
+    }
+
+    fn into_page(mut self) -> KeyPage {
+        self.leave_out_the_largest();
+        KeyPage::new(self.keys, self.end)
     }
 
     /// Drops the largest keys until the remaining keys fit in a page, and moves `end` accordingly.
@@ -79,27 +121,44 @@ fn size(listed: &ListedKey) -> usize {
     listed.key.len() + OVERHEAD
 }
 
-/// Returns the first keys that start with `prefix` and are not smaller than `cursor`. The page is limited to
-/// `max_keys` keys and `max_bytes` bytes, except that one key always fits.
+/// Returns the first keys that start with `prefix` and are not smaller than `cursor`.
 ///
-/// Blocks until all members have been scanned. `deadline` is called before each step of the scan, and returns
-/// the time by which that step must be done.
+/// Blocks until all members have answered. `deadline` is called before each step of the scan, and returns the time
+/// by which that step must be done.
 ///
 /// # Errors
 /// Fails for the same reasons as [`NetworkScan::next_chunk`].
 pub(crate) fn list(
     network: &impl Network,
     (prefix, cursor): (&[u8], &[u8]),
-    (max_keys, max_bytes): (usize, usize),
+    limits: PageLimits,
     deadline: impl Fn() -> Instant,
 ) -> Result<KeyPage, Error> {
-    let mut selection = Selection {
-        keys: Vec::new(),
-        bytes: 0,
-        max_keys: max_keys.max(1),
-        max_bytes,
-        end: None,
-    };
+    let mut selection = Selection::new(limits.keys, limits.bytes);
+    let mut scan = SortedScan::new(network, (prefix, cursor), false);
+    // The scan reads one key beyond the page. That key is the cursor, and its absence marks the last page.
+    while !selection.overflows() {
+        let lacking = selection.max_keys - selection.keys.len();
+        match scan.next_keys(lacking, deadline()) {
+            Ok(Some(keys)) => selection.add(keys),
+            Ok(None) => break,
+            Err(e) if e.is_unknown_method() => {
+                return list_unsorted(network, (prefix, cursor), limits, deadline);
+            }
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(selection.into_page())
+}
+
+/// Works like [`list`], but scans all keys, which members of every release support.
+fn list_unsorted(
+    network: &impl Network,
+    (prefix, cursor): (&[u8], &[u8]),
+    limits: PageLimits,
+    deadline: impl Fn() -> Instant,
+) -> Result<KeyPage, Error> {
+    let mut selection = Selection::new(limits.keys_if_unsorted, limits.bytes);
     let range = KeyRange::new(prefix.to_vec(), cursor.to_vec(), None);
     let mut scan = NetworkScan::new(network, range, false);
     while let Some(chunk) = scan.next_chunk(deadline())? {
@@ -107,8 +166,7 @@ pub(crate) fn list(
         // Keys beyond the end cannot be part of this page, so the members need not send them.
         scan.range.limit = selection.end.clone();
     }
-    selection.keys.sort_unstable();
-    Ok(KeyPage::new(selection.keys, selection.end))
+    Ok(selection.into_page())
 }
 
 /// Lists the keys of the whole cluster for clients that talk to only one node. Shared between threads.
@@ -116,7 +174,7 @@ pub(crate) struct Lister {
     view: Arc<View>,
     peers: Arc<Peers>,
     guard: Arc<PartitionGuard>,
-    /// Held while a page is collected from all members, so that this node runs one listing at a time. It guards
+    /// Held while a large page is collected from all members, so that this node builds one at a time. It guards
     /// no data, and no other kind of request takes it.
     listing: Mutex<()>,
 }
@@ -151,11 +209,14 @@ impl Lister {
         }
         let deadline = call_deadline();
         let time_left = deadline.saturating_duration_since(Instant::now());
-        let Some(_permit) = self.listing.try_lock_for(time_left) else {
+        let _permit = if max_keys > SMALL_PAGE_KEYS {
             let reason = "this node is busy with another listing; try again";
-            return Err(RefusalKind::Unavailable.because(reason));
+            let permit = self.listing.try_lock_for(time_left);
+            Some(permit.ok_or_else(|| RefusalKind::Unavailable.because(reason))?)
+        } else {
+            None
         };
-        let limits = (max_keys, MAX_PAGE_BYTES);
+        let limits = PageLimits::new(max_keys, MAX_PAGE_BYTES);
         list(self, (prefix, cursor), limits, || deadline)
             .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
     }
@@ -185,19 +246,13 @@ mod tests {
     }
 
     fn select(max_keys: usize, max_bytes: usize) -> (Vec<ListedKey>, Option<Vec<u8>>) {
-        let mut selection = Selection {
-            keys: Vec::new(),
-            bytes: 0,
-            max_keys,
-            max_bytes,
-            end: None,
-        };
+        let mut selection = Selection::new(max_keys, max_bytes);
         for mut chunk in [["f", "b"], ["a", "e"], ["d", "c"]].map(keys) {
             chunk.retain(|key| selection.end.as_ref().is_none_or(|end| key.key < *end));
             selection.add(chunk);
         }
-        selection.keys.sort_unstable();
-        (selection.keys, selection.end)
+        let page = selection.into_page();
+        (page.keys, page.cursor)
     }
 
     #[test]

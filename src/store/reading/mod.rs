@@ -3,7 +3,8 @@
 //! - `fetch` answers a client's read of one key or several keys.
 //! - `scan` returns this node's share of all keys, page by page.
 //! - [`network_scan`] combines the scans of all members into one pass over the whole store.
-//! - [`list`] turns such a pass into a page of keys in sorted order.
+//! - `sorted_scan` does the same in the order of the keys, and reads only the keys in a range.
+//! - [`list`] returns one page of keys in sorted order.
 //!
 //! These modules add two guarantees to a plain lookup. A client never gets a value that has expired, and it is
 //! never told that a key is missing if the key may exist on the other side of a network partition.
@@ -14,3 +15,4 @@ pub(super) mod fetch;
 pub mod list;
 pub mod network_scan;
 pub(super) mod scan;
+pub(crate) mod sorted_scan;

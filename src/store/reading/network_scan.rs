@@ -59,14 +59,83 @@ pub trait Network: Sync {
     ) -> Result<T, Error>;
 }
 
+/// Asks all members of a cluster the same question, in a placement in which they are all settled.
+pub(super) struct Members<'a, N> {
+    network: &'a N,
+    /// The placement in which all members answered the previous question.
+    placement: Option<Placement>,
+}
+
+impl<'a, N: Network> Members<'a, N> {
+    pub fn new(network: &'a N) -> Members<'a, N> {
+        let placement = None;
+        Members { network, placement }
+    }
+
+    /// Calls `read` for every member, and starts again until all calls succeed in the same placement.
+    ///
+    /// # Errors
+    /// Fails as [`NetworkScan::next_chunk`] describes.
+    pub fn ask<T: Send>(
+        &mut self,
+        deadline: Instant,
+        read: impl Fn(&N, &Location, &Placement) -> Result<T, Error> + Sync,
+    ) -> Result<Vec<T>, Error> {
+        let began = Instant::now();
+        let mut has_warned = false;
+        let mut last_error = Error::NoPeer("not all keys could be read in time".into());
+        while Instant::now() < deadline {
+            if !self.network.reaches_members() {
+                let reason =
+                    "cannot scan the store, because this host cannot connect to its members";
+                return Err(Error::NoPeer(reason.into()));
+            }
+            last_error = match self.ask_once(&read) {
+                Ok(parts) => return Ok(parts),
+                // A member sends `Refused` if a retry can help, for example during a rebalance. Any other
+                // exception would be repeated on every attempt, so the scan gives up.
+                Err(e) if matches!(e, Error::Remote(..)) && !e.is_refused() => return Err(e),
+                Err(e) => e,
+            };
+            debug!("retrying the scan: {last_error}");
+            if began.elapsed() > WARN_AFTER && !has_warned {
+                warn!("waiting until all keys can be read: {last_error}");
+                has_warned = true;
+            }
+            thread::sleep(RETRY);
+        }
+        Err(last_error)
+    }
+
+    /// Calls `read` for every member. Fails if any of the calls fails.
+    fn ask_once<T: Send>(
+        &mut self,
+        read: &(impl Fn(&N, &Location, &Placement) -> Result<T, Error> + Sync),
+    ) -> Result<Vec<T>, Error> {
+        // The placement is put back only on success, so the attempt after a failure looks it up again.
+        let known = self.placement.take();
+        let placement = known.unwrap_or_else(|| self.network.placement());
+        let members: Vec<&Location> = placement.members().map(|node| &node.location).collect();
+        let read = |member: &&Location| read(self.network, member, &placement);
+        let parts = parallel_map(&members, PARALLEL, read);
+        // There are fewer parts than members if a thread has panicked. Continuing would silently omit keys.
+        if parts.is_empty() || parts.len() < members.len() {
+            return Err(Error::NoPeer(
+                "cannot scan the store, because none of its members is known".into(),
+            ));
+        }
+        let parts = parts.into_iter().collect::<Result<_, _>>()?;
+        self.placement = Some(placement);
+        Ok(parts)
+    }
+}
+
 /// A scan in progress.
 pub struct NetworkScan<'a, N> {
-    network: &'a N,
+    members: Members<'a, N>,
     /// The range of keys to read. The caller may narrow it between two chunks.
     pub range: KeyRange,
     with_values: bool,
-    /// The placement in which all members were settled when the previous chunk was read.
-    placement: Option<Placement>,
     /// The first stripe that has not been read yet.
     next: usize,
 }
@@ -93,10 +162,9 @@ impl<'a, N: Network> NetworkScan<'a, N> {
     /// is called yet.
     pub fn new(network: &'a N, range: KeyRange, with_values: bool) -> NetworkScan<'a, N> {
         NetworkScan {
-            network,
+            members: Members::new(network),
             range,
             with_values,
-            placement: None,
             next: 0,
         }
     }
@@ -114,88 +182,23 @@ impl<'a, N: Network> NetworkScan<'a, N> {
     /// Fails with the last error if the chunk cannot be read before the deadline. Fails at once if a member does
     /// not support scans, if the members are out of the caller's reach, or if keys may be on the other side of a network partition.
     pub fn next_chunk(&mut self, deadline: impl Into<Instant>) -> Result<Option<Chunk>, Error> {
-        let deadline = deadline.into();
-        let began = Instant::now();
-        let mut has_warned = false;
+        if self.next == STRIPES {
+            return Ok(None);
+        }
         let processor_time_before = processor_time();
-        let mut last_error = Error::NoPeer("not all keys could be read in time".into());
-        while self.next < STRIPES {
-            if Instant::now() >= deadline {
-                return Err(last_error);
-            }
-            if !self.network.reaches_members() {
-                let reason =
-                    "cannot scan the store, because this host cannot connect to its members";
-                return Err(Error::NoPeer(reason.into()));
-            }
-            last_error = match self.read_parts() {
-                Ok(parts) => return Ok(Some(self.merge_parts(parts, processor_time_before))),
-                // A member sends `Refused` if a retry can help, for example during a rebalance. Any other
-                // exception would be repeated on every attempt, so the scan gives up.
-                Err(e) if matches!(e, Error::Remote(..)) && !e.is_refused() => return Err(e),
-                Err(e) => e,
-            };
-            debug!("retrying the scan from stripe {}: {last_error}", self.next);
-            if began.elapsed() > WARN_AFTER && !has_warned {
-                warn!("waiting until all keys can be read: {last_error}");
-                has_warned = true;
-            }
-            thread::sleep(RETRY);
-        }
-        Ok(None)
-    }
-
-    /// Reads the next stripes from every member. Fails if the call to any member fails.
-    fn read_parts(&mut self) -> Result<Vec<Part>, Error> {
-        // The placement is put back only on success, so the attempt after a failure looks it up again.
-        let known = self.placement.take();
-        let placement = known.unwrap_or_else(|| self.network.placement());
-        let members: Vec<&Location> = placement.members().map(|node| &node.location).collect();
-        let read = |member: &&Location| self.read_part(member, placement.id());
-        let parts = parallel_map(&members, PARALLEL, read);
-        // There are fewer parts than members if a thread has panicked. Continuing would silently omit keys.
-        if parts.is_empty() || parts.len() < members.len() {
-            return Err(Error::NoPeer(
-                "cannot scan the store, because none of its members is known".into(),
-            ));
-        }
-        let parts = parts.into_iter().collect::<Result<_, _>>()?;
-        self.placement = Some(placement);
-        Ok(parts)
-    }
-
-    /// Reads pages from one member until it has returned all its keys in the stripe `self.next`.
-    fn read_part(&self, member: &Location, placement_id: u64) -> Result<Part, Error> {
-        let mut cursor = Cursor {
-            stripe: self.next,
-            after: None,
-        };
-        let mut keys = Vec::new();
-        loop {
-            let (mut page, next) = self.network.call(member, |node| {
-                let (at, range) = ((&cursor).into(), self.range.clone());
-                let mut page = node.scan(placement_id as i64, at, range, self.with_values)?;
-                let next = page.next_page.take().map(Cursor::try_from).transpose()?;
-                // The cursor must advance, or a faulty member could keep this loop running forever.
-                if let Some(next) = &next
-                    && next.place() <= cursor.place()
-                {
-                    return Err("invalid reply to a scan: the cursor did not advance".into());
-                }
-                Ok((page, next))
+        let (range, stripe, with_values) = (&self.range, self.next, self.with_values);
+        let parts = self
+            .members
+            .ask(deadline.into(), |network, member, placement| {
+                read_part(
+                    network,
+                    member,
+                    placement.id(),
+                    (range, stripe),
+                    with_values,
+                )
             })?;
-            keys.append(&mut page.keys);
-            match next {
-                Some(next) if next.stripe == self.next => cursor = next,
-                next => {
-                    return Ok(Part {
-                        keys,
-                        end: next.map_or(STRIPES, |next| next.stripe),
-                        is_busy: page.busy,
-                    });
-                }
-            }
-        }
+        Ok(Some(self.merge_parts(parts, processor_time_before)))
     }
 
     /// Combines the members' parts into a chunk, and advances the scan past the stripes of that chunk.
@@ -218,5 +221,43 @@ impl<'a, N: Network> NetworkScan<'a, N> {
         }
         let stripes = self.next - first;
         Chunk { keys, stripes }
+    }
+}
+
+/// Reads pages from one member until it has returned all its keys of `range` in `stripe`.
+fn read_part(
+    network: &impl Network,
+    member: &Location,
+    placement_id: u64,
+    (range, stripe): (&KeyRange, usize),
+    with_values: bool,
+) -> Result<Part, Error> {
+    let after = None;
+    let mut cursor = Cursor { stripe, after };
+    let mut keys = Vec::new();
+    loop {
+        let (mut page, next) = network.call(member, |node| {
+            let at = (&cursor).into();
+            let mut page = node.scan(placement_id as i64, at, range.clone(), with_values)?;
+            let next = page.next_page.take().map(Cursor::try_from).transpose()?;
+            // The cursor must advance, or a faulty member could keep this loop running forever.
+            if let Some(next) = &next
+                && next.place() <= cursor.place()
+            {
+                return Err("invalid reply to a scan: the cursor did not advance".into());
+            }
+            Ok((page, next))
+        })?;
+        keys.append(&mut page.keys);
+        match next {
+            Some(next) if next.stripe == stripe => cursor = next,
+            next => {
+                return Ok(Part {
+                    keys,
+                    end: next.map_or(STRIPES, |next| next.stripe),
+                    is_busy: page.busy,
+                });
+            }
+        }
     }
 }

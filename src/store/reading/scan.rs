@@ -1,18 +1,21 @@
 //! `Scanner`: returns this node's share of a listing or a dump, page by page.
 //!
-//! A node's share consists of the keys for which it is the primary. `network_scan` combines the shares.
+//! A node's share consists of the keys for which it is the primary. `network_scan` combines the shares in
+//! the order of their points, and `sorted_scan` combines them in the order of their keys.
 
 use std::sync::Arc;
 
-use crate::diststore::{KeyRange, ListedKey, ScannedKeys};
+use crate::diststore::{KeyRange, ListedKey, ScannedKeys, SortedKeys};
+use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::placement::Key;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
-use crate::store::table::{Cursor, PAGE, Row, STRIPES};
+use crate::store::table::{Cursor, PAGE, Row, SMALL_PAGE, STRIPES, SortedPage, Span};
+use crate::store::types::call_deadline;
+use crate::store::versions::Entry;
 use crate::store::wire::refused;
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
@@ -20,7 +23,7 @@ use crate::sys::Instant;
 /// The number of bytes that a listed key takes in a page in addition to the key and the value.
 pub(crate) const OVERHEAD: usize = 40;
 
-/// Answers `scan` calls. Shared between threads.
+/// Answers `scan` and `scan_sorted` calls. Shared between threads.
 pub(crate) struct Scanner {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -63,46 +66,95 @@ impl Scanner {
         with_values: bool,
     ) -> thrift::Result<ScannedKeys> {
         let routing = self.settled_in(placement_id)?;
-        // As in a fetch, expired values are deleted first, so that the page does not list them.
-        self.expiry.expire_part(cursor)?;
-        let (current, me) = (routing.current(), routing.me());
-        let prefix = range.prefix.as_deref().unwrap_or_default();
-        let first = range.first.as_deref().unwrap_or_default();
-        let is_wanted = |key: Key<'_>| {
-            let is_before_end = range.limit.as_deref().is_none_or(|end| key.bytes < end);
-            let is_in_range = key.bytes.starts_with(prefix) && key.bytes >= first && is_before_end;
-            is_in_range && current.is_primary(me, key)
-        };
-        // Returns the size of a row in the page, or None if the row is left out.
-        let select = |row: &Row<'_>| {
-            // A pending deletion may still be rolled back. It is selected so that the scan notices it below,
-            // instead of omitting a key that keeps its value.
-            let may_have_value = !row.is_tombstone || !row.is_finished();
-            if !may_have_value || !is_wanted(row.key()) {
-                return None;
-            }
-            let mut size = row.key().bytes.len() + OVERHEAD;
-            if with_values && let Some(value) = row.value() {
-                size += value.len();
-            }
-            Some(size)
-        };
         let is_busy = self.throttle.is_busy(Instant::now());
         // While clients keep this node busy, a call scans only one stripe. That takes about a millisecond if the
         // table has a million keys.
         let end = if is_busy { cursor.stripe + 1 } else { STRIPES };
+        // As in a fetch, expired values are deleted first, so that the page does not list them.
+        self.expiry.expire_part(cursor, end)?;
+        let span = span_of(range);
+        let select = |row: &Row<'_>| {
+            // A pending deletion may still be rolled back. It is selected so that the scan notices it below,
+            // instead of omitting a key that keeps its value.
+            if !row.may_have_value() || !span.contains(row.key().bytes) {
+                return None;
+            }
+            size_if_primary(&routing, row, with_values)
+        };
         let table = &self.storage.table;
         let page = table.page_by(cursor, PAGE, end, |_| true, select);
+        self.check_page(placement_id, &page.unfinished)?;
+        let listed = self.listed(page.entries, with_values);
+        let next_page = page.next.as_ref().map(Into::into);
+        Ok(ScannedKeys::new(listed, next_page, is_busy))
+    }
+
+    /// Works like [`scan`](Scanner::scan), but returns the first keys of `range` in byte order, at most `limit`
+    /// of them.
+    ///
+    /// # Errors
+    /// Fails in the same cases as `scan`, and if `limit` is not positive.
+    pub fn scan_sorted(
+        &self,
+        placement_id: u64,
+        range: &KeyRange,
+        limit: i32,
+        with_values: bool,
+    ) -> thrift::Result<SortedKeys> {
+        let Ok(max_keys @ 1..) = usize::try_from(limit) else {
+            let reason = format!("the page limit is {limit}; it must be at least 1");
+            return Err(RefusalKind::Invalid.because(reason).into());
+        };
+        let routing = self.settled_in(placement_id)?;
+        let is_busy = self.throttle.is_busy(Instant::now());
+        let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
+        let read = |span: Span<'_>| {
+            let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
+            let table = &self.storage.table;
+            table.sorted_page(span, (max_keys, max_bytes), select)
+        };
+        let span = span_of(range);
+        let mut page = read(span);
+        if self.delete_expired(&page)? {
+            // The page must not grow into keys whose expiry has not been checked.
+            let limit = page.next.as_deref().or(span.limit);
+            let again = read(Span { limit, ..span });
+            page = SortedPage {
+                next: again.next.or(page.next),
+                ..again
+            };
+        }
+        self.check_page(placement_id, &page.unfinished)?;
+        let listed = self.listed(page.entries, with_values);
+        Ok(SortedKeys::new(listed, page.next, is_busy))
+    }
+
+    /// Deletes the expired values of a page, as a fetch would. Returns true if there were any.
+    fn delete_expired(&self, page: &SortedPage) -> Result<bool, StoreError> {
+        let now = self.view.node.time();
+        let entries = page.entries.iter();
+        let expired = entries.filter(|(_, entry)| entry.has_expired(now));
+        let keys: Vec<&[u8]> = expired.map(|(key, _)| key.as_slice()).collect();
+        self.expiry.expire(keys.iter().copied(), call_deadline())?;
+        Ok(!keys.is_empty())
+    }
+
+    /// Checks that a page that has just been read may be sent. `unfinished` lists its pending writes.
+    fn check_page(&self, placement_id: u64, unfinished: &[(Vec<u8>, i64)]) -> thrift::Result<()> {
         // A node drops keys only after its placement has changed. If it is still settled in the same placement,
         // no key can have been dropped while the page was read.
         self.settled_in(placement_id)?;
-        if !page.unfinished.is_empty() {
+        if !unfinished.is_empty() {
             // Whether these keys have a value is known only when their writes have ended. This node waits for
             // the writes before it refuses, so that the caller's next attempt can succeed.
-            self.lookup.are_committed(&page.unfinished);
+            self.lookup.are_committed(unfinished);
             return Err(refused("some of the keys have pending writes; try again"));
         }
-        let listed = page.entries.into_iter().map(|(key, entry)| ListedKey {
+        Ok(())
+    }
+
+    fn listed(&self, entries: Vec<(Vec<u8>, Entry)>, with_values: bool) -> Vec<ListedKey> {
+        let listed = entries.into_iter().map(|(key, entry)| ListedKey {
             key,
             bytes: entry.value_len() as i64,
             version: entry.version,
@@ -112,8 +164,7 @@ impl Scanner {
                 _ => None,
             },
         });
-        let next_page = page.next.as_ref().map(Into::into);
-        Ok(ScannedKeys::new(listed.collect(), next_page, is_busy))
+        listed.collect()
     }
 
     /// Checks that this node may answer a scan in the given placement, and returns the routing snapshot.
@@ -137,4 +188,21 @@ impl Scanner {
         self.guard.check_missing().map_err(String::from)?;
         Ok(routing)
     }
+}
+
+fn span_of(range: &KeyRange) -> Span<'_> {
+    Span {
+        prefix: range.prefix.as_deref().unwrap_or_default(),
+        first: range.first.as_deref().unwrap_or_default(),
+        limit: range.limit.as_deref(),
+    }
+}
+
+/// Returns the size of a row in a page, or `None` if this node is not the primary of its key.
+fn size_if_primary(routing: &Routing, row: &Row<'_>, with_values: bool) -> Option<usize> {
+    if !routing.current().is_primary(routing.me(), row.key()) {
+        return None;
+    }
+    let value_len = if with_values { row.value_len() } else { 0 };
+    Some(row.key().bytes.len() + value_len + OVERHEAD)
 }

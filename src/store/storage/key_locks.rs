@@ -9,6 +9,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
+
 use crate::store::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
@@ -22,11 +24,13 @@ pub(crate) struct KeyLocks {
     shards: Arc<Vec<Shard>>,
 }
 
+type Locked = HashMap<Vec<u8>, i64, RandomState>;
+
 #[derive(Default)]
 struct Shard {
     /// The locked keys, each with the largest version that is being written, or 0 if no version is set yet.
     /// The mutex is held only briefly.
-    locked: Mutex<HashMap<Vec<u8>, i64>>,
+    locked: Mutex<Locked>,
     /// Notified whenever a key of this shard is unlocked.
     unlocked: Condvar,
 }
@@ -55,7 +59,7 @@ impl KeyLocks {
     pub fn lock(&self, key: Key<'_>, deadline: Instant) -> Option<KeyGuard> {
         let shard = self.shard(key.point);
         let mut locked = shard.locked.lock();
-        let is_locked = |locked: &mut HashMap<Vec<u8>, i64>| locked.contains_key(key.bytes);
+        let is_locked = |locked: &mut Locked| locked.contains_key(key.bytes);
         if !wait_while(&shard.unlocked, &mut locked, deadline, is_locked) {
             return None;
         }

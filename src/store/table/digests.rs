@@ -60,7 +60,7 @@ impl Table {
             self.each_row(end, |row| {
                 scanned += 1;
                 if wanted(row.key()) {
-                    let version = row.version ^ -i64::from(row.is_unfinished.get());
+                    let version = row.version ^ -i64::from(row.is_unfinished);
                     let digest = mix(version as u64 ^ mix(row.point.into()));
                     let sum = buckets.entry(bucket_at(row.point)).or_default();
                     *sum = sum.wrapping_add(digest);

@@ -8,19 +8,25 @@
 //! committed (see `storage::pending_writes`). Names in this module say "unfinished" for pending, and
 //! "finished" for committed.
 //!
-//! A key and its value share one allocation. Including its share of the tree nodes, each key has about 100
-//! bytes of overhead.
+//! A `stripe` stores its rows in `chunks`, and has an `index` by point and another by key. Lookups and
+//! `pages` use the first index, and `sorted` pages use the second.
 
+mod capacity;
+mod chunks;
 mod digests;
+mod index;
 mod pages;
 mod row;
+mod sorted;
+mod stripe;
 
-use std::collections::BTreeSet;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use self::chunks::Slot;
 use self::row::OVERHEAD;
+use self::stripe::Stripe;
 use crate::store::placement::Key;
 use crate::store::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
@@ -30,6 +36,7 @@ pub use self::pages::Page;
 pub(crate) use self::pages::{PAGE, SMALL_PAGE};
 pub use self::row::Tombstone;
 pub(crate) use self::row::{Row, Usage};
+pub(crate) use self::sorted::{SortedPage, Span};
 
 /// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
 /// small.
@@ -41,7 +48,7 @@ pub(super) const COUNTED: usize = 50_000;
 /// The number of points sampled per stripe to estimate a count.
 const PROBES: usize = 64;
 
-/// The maximum number of keys scanned while a stripe is locked. Scanning them takes about 50 µs.
+/// The maximum number of keys scanned while a stripe is locked.
 const LOCKED_SCAN: usize = 512;
 
 /// The position at which a scan of the table resumes.
@@ -95,8 +102,6 @@ pub struct Table {
     tombstone_bytes: AtomicI64,
 }
 
-type Stripe = BTreeSet<Row<'static>>;
-
 impl Default for Table {
     fn default() -> Table {
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
@@ -119,33 +124,33 @@ impl Table {
 
     /// Returns the entry for `key`, and whether it is committed.
     pub fn look_up(&self, key: Key<'_>) -> Option<Held> {
-        find(&self.stripe(stripe_of(key)), key).map(|row| Held {
+        self.stripe(stripe_of(key)).find(key).map(|row| Held {
             entry: row.entry(),
-            is_finished: !row.is_unfinished.get(),
+            is_finished: row.is_finished(),
         })
     }
 
     /// Returns the version of the entry for `key`, which may be a tombstone.
     pub fn version(&self, key: Key<'_>) -> Option<i64> {
-        find(&self.stripe(stripe_of(key)), key).map(|row| row.version)
+        self.stripe(stripe_of(key)).find(key).map(|row| row.version)
     }
 
     /// Returns true if some key at `point` has a committed entry with `version`.
     pub fn has_version(&self, point: u32, version: i64) -> bool {
         let stripe = self.stripe(stripe_at(point));
         let bytes = b"";
-        let first = Row::wanted(Key { point, bytes });
-        let mut rows = stripe.range(first..).take_while(|row| row.point == point);
-        rows.any(|row| row.version == version && row.is_finished())
+        let rows = stripe.by_point_from(Key { point, bytes });
+        rows.take_while(|row| row.point == point)
+            .any(|row| row.version == version && row.is_finished())
     }
 
     /// Stores `entry` as committed, unless the table has the same or a higher version. Returns true if it was
     /// stored. A pending entry with the same version becomes committed. The key must be shorter than 4 GiB.
     pub fn apply(&self, key: Key<'_>, entry: Entry) -> bool {
-        let version = entry.version;
-        let (applied, _) = self.apply_row(Row::new(key, entry));
+        let shared = Row::share(key, &entry);
+        let (applied, _) = self.apply_row(&Row::new(key, &entry, shared.as_ref()));
         if applied == Applied::Known(false) {
-            self.finish(key, version);
+            self.finish(key, entry.version);
         }
         applied == Applied::Kept
     }
@@ -157,41 +162,41 @@ impl Table {
 
     /// Like [`apply_copy`](Table::apply_copy), but also returns the key's previous version, or 0 if it had none.
     pub(crate) fn swap_in_copy(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
-        let row = Row::new(key, entry);
-        row.is_unfinished.set(true);
-        self.apply_row(row)
+        let shared = Row::share(key, &entry);
+        let mut row = Row::new(key, &entry, shared.as_ref());
+        row.is_unfinished = true;
+        self.apply_row(&row)
     }
 
-    fn apply_row(&self, row: Row<'static>) -> (Applied, i64) {
+    fn apply_row(&self, row: &Row<'_>) -> (Applied, i64) {
         let mut stripe = self.stripe(stripe_at(row.point));
-        let held = stripe.get(&row);
+        let held = stripe.find(row.key());
         let before = held.map_or(0, |held| held.version);
         match held {
             Some(_) if before > row.version => return (Applied::Older(before), before),
             Some(held) if before == row.version => {
                 return (Applied::Known(held.is_finished()), before);
             }
-            _ => self.add(&row, 1),
+            _ => self.add(row, 1),
         }
-        if let Some(replaced) = stripe.replace(row) {
+        if let Some(replaced) = held {
             self.add(&replaced, -1);
         }
+        stripe.put(row);
         (Applied::Kept, before)
     }
 
     /// Marks the write with `version` as committed, if it is still the key's entry.
     pub fn finish(&self, key: Key<'_>, version: i64) {
-        let stripe = self.stripe(stripe_of(key));
-        if let Some(row) = find(&stripe, key)
-            && row.version == version
-        {
-            row.is_unfinished.set(false);
-        }
+        self.stripe(stripe_of(key)).finish(key, version);
     }
 
     /// Returns the memory that the entry for `key` takes.
     pub(crate) fn usage_of(&self, key: Key<'_>) -> Usage {
-        find(&self.stripe(stripe_of(key)), key).map_or_else(Usage::default, Row::usage)
+        let stripe = self.stripe(stripe_of(key));
+        stripe
+            .find(key)
+            .map_or_else(Usage::default, |row| row.usage())
     }
 
     /// Visits the rows from `cursor` up to the stripe `end` (exclusive), until `visit` returns false. Returns
@@ -215,7 +220,7 @@ impl Table {
             let mut last = None;
             for row in rows_after(&stripe, at.after.as_deref()).take(LOCKED_SCAN) {
                 last = Some(row);
-                goes_on = visit(row);
+                goes_on = visit(&row);
                 if !goes_on {
                     break;
                 }
@@ -232,31 +237,44 @@ impl Table {
     }
 
     /// Moves the rows of `other` into this table. If both tables have a key, the higher version wins.
-    #[allow(clippy::mutable_key_type)]
     pub fn merge(&self, other: &Table) {
         for (own, other) in self.stripes.iter().zip(&other.stripes) {
             let rows = std::mem::take(&mut *other.lock());
             let mut own = own.lock();
-            if own.is_empty() {
-                rows.iter().for_each(|row| self.add(row, 1));
+            if own.len() == 0 {
+                rows.rows().for_each(|row| self.add(&row, 1));
                 *own = rows;
                 continue;
             }
             drop(own);
-            rows.into_iter().for_each(|row| {
-                self.apply_row(row);
-            });
+            for row in rows.rows() {
+                self.apply_row(&row);
+            }
         }
     }
 
-    /// Visits all rows of a stripe, releasing the lock at short intervals.
+    /// Visits all rows of a stripe in no particular order, releasing the lock at short intervals.
     fn each_row(&self, stripe: usize, mut visit: impl FnMut(&Row<'_>)) {
-        let after = None;
-        let visit = |row: &Row<'_>| {
-            visit(row);
-            true
-        };
-        self.walk(&Cursor { stripe, after }, stripe + 1, |_| true, visit);
+        self.each_slot(stripe, |rows, slot| {
+            if let Some(row) = rows.row_in(slot) {
+                visit(&row);
+            }
+        });
+    }
+
+    /// Visits all slots of a stripe, releasing the lock at short intervals. This reads memory sequentially, unlike
+    /// a walk by point. A key keeps its slot, so a key that stays in the table is visited exactly once.
+    fn each_slot(&self, stripe: usize, mut visit: impl FnMut(&mut Stripe, Slot)) {
+        for first in (0..Slot::MAX).step_by(LOCKED_SCAN) {
+            let mut rows = self.stripe(stripe);
+            let end = rows.end();
+            for slot in (first..end).take(LOCKED_SCAN) {
+                visit(&mut rows, slot);
+            }
+            if end as usize <= first as usize + LOCKED_SCAN {
+                return;
+            }
+        }
     }
 
     /// Drops the rows of one stripe that `keep` rejects. Returns the number of values dropped, or `None` if
@@ -275,22 +293,31 @@ impl Table {
         keep: impl Fn(Key<'_>, Option<Tombstone>) -> bool,
     ) -> Option<usize> {
         let mut rejected = Vec::new();
-        self.each_row(stripe, |row| {
-            row.age.set(row.age.get().saturating_add(counts_age.into()));
-            if row.is_finished() && !keep(row.key(), row.tombstone()) {
-                rejected.push(Row::new(row.key(), row.entry()));
+        self.each_slot(stripe, |rows, slot| {
+            if counts_age {
+                rows.age_tombstone(slot);
+            }
+            if let Some(row) = rows.row_in(slot)
+                && row.is_finished()
+                && !keep(row.key(), row.tombstone())
+            {
+                rejected.push((row.point, row.key().bytes.to_vec(), row.version));
             }
         });
         let mut dropped = 0;
-        for row in rejected {
+        for (point, bytes, version) in &rejected {
             let mut rows = self.stripe(stripe);
             if !may_drop() {
                 return None;
             }
-            let held = rows.get(&row).map(|held| held.version);
-            if held == Some(row.version) && rows.remove(&row) {
+            let point = *point;
+            let key = Key { point, bytes };
+            if let Some(row) = rows.find(key)
+                && row.version == *version
+            {
                 self.add(&row, -1);
                 dropped += usize::from(!row.is_tombstone);
+                rows.remove(key);
             }
         }
         Some(dropped)
@@ -372,20 +399,12 @@ impl Table {
     }
 }
 
-#[allow(clippy::mutable_key_type)] // Rows are ordered by their keys, which do not change.
-fn find<'a>(rows: &'a BTreeSet<Row<'a>>, key: Key<'a>) -> Option<&'a Row<'a>> {
-    rows.get(&Row::wanted(key))
-}
-
-/// Returns the rows after `key`, or all rows if `key` is `None`.
-#[allow(clippy::mutable_key_type)]
-fn rows_after<'a>(
-    rows: &'a BTreeSet<Row<'a>>,
-    key: Option<&'a [u8]>,
-) -> impl Iterator<Item = &'a Row<'a>> {
-    let after = key.map(|key| Row::wanted(Key::new(key)));
-    let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-    rows.range((start, Bound::Unbounded))
+/// Returns the rows after `key` in the order of their points, or all rows if `key` is `None`.
+fn rows_after<'a>(rows: &'a Stripe, key: Option<&'a [u8]>) -> impl Iterator<Item = Row<'a>> {
+    let (point, bytes) = (0, b"");
+    let first = key.map_or(Key { point, bytes }, Key::new);
+    rows.by_point_from(first)
+        .skip_while(move |row| Some(row.key().bytes) == key)
 }
 
 /// Returns the stripe of a key, from 0 to [`STRIPES`] - 1.

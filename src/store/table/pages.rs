@@ -14,7 +14,7 @@ pub(crate) const PAGE: usize = 1024 * 1024;
 pub(crate) const SMALL_PAGE: usize = 128 * 1024;
 
 /// The maximum number of keys scanned for one page, which bounds the time that a page takes.
-const SCAN_LIMIT: usize = 50_000;
+pub(super) const SCAN_LIMIT: usize = 50_000;
 
 /// A batch of entries from a table, and the position at which the next batch starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -74,7 +74,7 @@ impl Table {
         page
     }
 
-    /// Returns the keys and entries in one stripe that `wanted` selects.
+    /// Returns the keys and entries in one stripe that `wanted` selects, in no particular order.
     pub fn rows_of(
         &self,
         stripe: usize,

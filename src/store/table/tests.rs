@@ -1,5 +1,8 @@
 //! Unit tests for the table.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
 use super::row::OVERHEAD;
 use super::*;
 use crate::location::Location;
@@ -259,4 +262,144 @@ fn primary_keys_are_counted_while_keys_come_and_go() {
     }
     assert_eq!(counted(&four), 0);
     assert_eq!((table.keys(), table.bytes()), (0, 0));
+}
+
+/// Reads all keys of `span` in sorted pages of `max_keys`.
+fn sorted_entries(table: &Table, span: Span<'_>, max_keys: usize) -> Vec<(Vec<u8>, Entry)> {
+    let (mut entries, mut next) = (Vec::new(), Some(span.first.to_vec()));
+    while let Some(first) = &next {
+        let page = table.sorted_page(Span { first, ..span }, (max_keys, PAGE), |_| Some(1));
+        assert!(page.entries.len() <= max_keys);
+        entries.extend(page.entries);
+        next = page.next;
+    }
+    entries
+}
+
+fn numbered_key(number: usize) -> Vec<u8> {
+    format!("key:{number:012}").into_bytes()
+}
+
+#[test]
+fn a_table_agrees_with_a_map_after_any_changes() {
+    // The hexadecimal keys all have the same point, so they fill several chunks of one stripe.
+    let name = |number: usize| match number % 8 {
+        0 => numbered_key(number),
+        1 => format!("{number:x>300}").into_bytes(),
+        _ => format!("{number:032x}").into_bytes(),
+    };
+    let (table, mut model) = (Table::default(), BTreeMap::new());
+    let mut state = 1_u64;
+    let mut below = |bound: usize| {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (state >> 33) as usize % bound
+    };
+    for version in 1..=15_000 {
+        let name = name(below(4_000));
+        let key = Key::new(&name);
+        let bytes = vec![version as u8; [0, 7, 100, 224, 225, 1_000][below(6)]];
+        let value = Value::from(bytes).until(Some(version * below(2) as i64));
+        let value = (below(4) > 0).then_some(value);
+        let entry = Entry { version, value };
+        let is_finished = below(8) > 0;
+        if below(2) == 0 && is_finished {
+            table.apply(key, entry.clone());
+        } else {
+            table.apply_copy(key, entry.clone());
+            table.finish(key, version - i64::from(!is_finished));
+        }
+        model.insert(name, Held { entry, is_finished });
+        if version % 4_000 == 0 {
+            let keep = |key: Key<'_>| key.bytes.ends_with(b"2");
+            for stripe in 0..STRIPES {
+                table.sweep(stripe, true, || true, |key, _| keep(key));
+            }
+            model.retain(|name, held| !held.is_finished || keep(Key::new(name)));
+        }
+    }
+    for name in (0..4_000).map(name) {
+        assert_eq!(table.look_up(Key::new(&name)).as_ref(), model.get(&name));
+    }
+    let mut by_point: Vec<Vec<u8>> = model.keys().cloned().collect();
+    by_point.sort_by_cached_key(|name| Key::new(name).point);
+    assert_eq!(keys_by_pages(&table, 10_000), by_point);
+    model.retain(|_, held| !held.is_finished || !held.entry.is_tombstone());
+    let (first, limit) = (numbered_key(900), numbered_key(3_000));
+    let part = Span {
+        prefix: b"key:",
+        first: &first,
+        limit: Some(&limit),
+    };
+    for (span, max_keys) in [(Span::default(), 700), (part, 7)] {
+        let listed = model.iter().filter(|(name, _)| span.contains(name));
+        let listed = listed.map(|(name, held)| (name.clone(), held.entry.clone()));
+        assert_eq!(
+            sorted_entries(&table, span, max_keys),
+            Vec::from_iter(listed)
+        );
+    }
+}
+
+fn table_of(count: usize) -> Table {
+    let (table, value) = (Table::default(), "v".repeat(100));
+    for number in 0..count {
+        table.apply(Key::new(&numbered_key(number)), entry(1, &value));
+    }
+    table
+}
+
+#[test]
+fn a_sorted_page_reads_as_few_rows_in_a_large_table_as_in_a_small_one() {
+    for count in [3_000, 30_000] {
+        let table = table_of(count);
+        let rows_read = |span, max_keys, expected| {
+            let read = Cell::new(0);
+            let page = table.sorted_page(span, (max_keys, PAGE), |_| {
+                read.set(read.get() + 1);
+                Some(1)
+            });
+            assert_eq!(page.entries.len(), expected);
+            read.get()
+        };
+        let first = &numbered_key(count / 2);
+        let middle = Span {
+            first,
+            ..Span::default()
+        };
+        let ten = Span {
+            prefix: &first[..first.len() - 1],
+            ..Span::default()
+        };
+        assert!(rows_read(middle, 100, 100) <= 4 * STRIPES);
+        assert_eq!(rows_read(ten, 100, 10), 10);
+        assert!(rows_read(Span::default(), count, count) < 2 * count);
+        // A listing does not walk over deleted keys either.
+        for number in 0..count - 5 {
+            let (version, value) = (2, None);
+            table.apply(Key::new(&numbered_key(number)), Entry { version, value });
+        }
+        assert_eq!(rows_read(Span::default(), 100, 5), 5);
+    }
+}
+
+#[test]
+fn a_table_takes_no_more_than_its_estimate_and_shrinks_with_its_keys() {
+    let table = table_of(20_000);
+    let allocated = || {
+        (0..STRIPES)
+            .map(|stripe| table.stripe(stripe).allocated())
+            .sum::<usize>()
+    };
+    let full = allocated();
+    assert!(full <= table.bytes(), "{full} bytes");
+    for number in 0..20_000 {
+        table.apply(Key::new(&numbered_key(number)), entry(2, &"w".repeat(100)));
+    }
+    assert_eq!(allocated(), full);
+    for stripe in 0..STRIPES {
+        table.sweep(stripe, false, || true, |key, _| key.bytes.ends_with(b"0"));
+    }
+    assert!(allocated() < full / 4, "{} of {full} bytes", allocated());
 }

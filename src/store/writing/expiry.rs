@@ -20,7 +20,7 @@ use crate::store::placement::Key;
 use crate::store::rebalance::ReadRoute;
 use crate::store::request::{Condition, WriteRequest};
 use crate::store::storage::Storage;
-use crate::store::table::{Cursor, PAGE, Row, STRIPES};
+use crate::store::table::{Cursor, PAGE, Row};
 use crate::store::types::call_deadline;
 use crate::sys::Instant;
 
@@ -40,19 +40,19 @@ impl Expiry {
         })
     }
 
-    /// Scans one page of the table, starting at `cursor`, and deletes the expired values in it. Returns the
-    /// cursor of the next page, or None if there is nothing more to scan.
+    /// Scans one page of the table, from `cursor` up to the stripe `end`, and deletes the expired values in it.
+    /// Returns the cursor of the next page, or None if there is nothing more to scan.
     ///
     /// # Errors
     /// Fails if [`expire`](Expiry::expire) fails.
-    pub fn expire_part(&self, cursor: &Cursor) -> Result<Option<Cursor>, StoreError> {
+    pub fn expire_part(&self, cursor: &Cursor, end: usize) -> Result<Option<Cursor>, StoreError> {
         if !self.storage.table.has_expiring() {
             return Ok(None);
         }
         let (table, now) = (&self.storage.table, self.view.node.time());
         // Only the keys are used, so an expired row counts as zero bytes towards the page's size limit.
         let select = |row: &Row<'_>| row.expires_at().filter(|time| *time <= now).map(|_| 0);
-        let page = table.page_by(cursor, PAGE, STRIPES, |_| true, select);
+        let page = table.page_by(cursor, PAGE, end, |_| true, select);
         // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
         // answers the reads of a key requests its deletion.
         let is_local = |key: &&[u8]| self.view.read_route(Key::new(key)) == ReadRoute::Local;

@@ -62,7 +62,10 @@ fn a_dump_and_a_listing_have_each_key_once_while_keys_move() {
         cluster.spoil(
             &[kernel::host()],
             &[2, 3],
-            DelaysCalls("scan", kernel::up_to(600)),
+            DelaysCalls(
+                ["scan", "scan_sorted"][seed as usize / 3 % 2],
+                kernel::up_to(600),
+            ),
         );
         match seed % 3 {
             0 => cluster.start(4),

@@ -59,7 +59,7 @@ fn full_memory_is_reported_and_deleting_makes_room_again_and_again() {
             // An empty value takes exactly as much memory as its tombstone.
             let keys = (0..100).map(|number| [round, number]);
             let keys = Vec::from_iter(keys.take_while(|key| client.put(key, b"").is_ok()));
-            assert_eq!(keys.len(), 19);
+            assert_eq!(keys.len(), 38);
             sleep(ms(1_000));
             let full = full_nodes().next().unwrap();
             assert!(round > 0 || has_logged(full, FULL));

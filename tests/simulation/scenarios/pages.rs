@@ -1,9 +1,11 @@
 //! Pages of a move or of a listing that were made at a bad moment.
 
-use crate::cluster::client;
+use thrifty_p2p::client::RingClient;
+
+use crate::cluster::{Cluster, client, location};
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{Trap, ms, sleep};
+use crate::kernel::{self, Trap, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
 
@@ -37,5 +39,36 @@ fn a_listing_shows_no_write_that_only_one_owner_has() {
         assert!(scene.judge.list(&client(next)).is_err());
         drop(replays);
         scene.finish();
+    });
+}
+
+#[test]
+fn a_page_and_a_count_by_prefix_do_not_scan_all_keys() {
+    simulate(1, || {
+        let (cluster, hosts) = (Cluster::of(3, ""), [1, 2, 3]);
+        let ring = RingClient::connect(&location(1)).unwrap();
+        let keys = Vec::from_iter((0..300).map(|number| format!("key{number:03}").into_bytes()));
+        for key in &keys {
+            ring.put(key, b"value").unwrap();
+        }
+        cluster.spoil(
+            &[kernel::host(), 1],
+            &hosts,
+            DelaysCalls("scan", ms(600_000)),
+        );
+        assert_eq!(ring.count(b"key12").unwrap(), 10);
+        for page in [
+            ring.list(b"key", b"key150", 100),
+            client(1).list(b"key", b"key150", 100),
+        ] {
+            let page = page.unwrap();
+            assert!(
+                page.keys
+                    .iter()
+                    .map(|listed| &listed.key)
+                    .eq(&keys[150..250])
+            );
+            assert_eq!(page.cursor.as_ref(), Some(&keys[250]));
+        }
     });
 }

@@ -157,7 +157,7 @@ fn an_undo_is_remembered_by_an_owner_that_has_a_later_write() {
 fn a_reader_that_was_preempted_does_not_show_a_write_whose_undo_its_node_has_missed() {
     simulate_seeds(2, |seed| {
         let (mut scene, [joins, hangs, full]) = Scene::before_join("--data");
-        let reader = kernel::Trap::set(hangs, "connection", "Row");
+        let reader = kernel::Trap::set(hangs, "connection", "Stripe");
         scene.begin(&[hangs], move |_, _, key| {
             let read = call(hangs, |node| match seed % 2 {
                 0 => node.fetch(key.into()),

@@ -126,3 +126,55 @@ fn a_result_that_another_node_has_confirmed_is_not_forgotten() {
         assert_eq!(node.recall(id, 0), left);
     }
 }
+
+#[test]
+fn an_idle_cache_frees_its_memory_and_works_again_afterwards() {
+    let (recent, ids) = (ResultCache::default(), WriteIds::default());
+    let allocated = || {
+        recent
+            .shards
+            .iter()
+            .map(|it| it.lock().records.allocated())
+            .sum::<usize>()
+    };
+    for now in [0, 100_000] {
+        let all: Vec<WriteId> = ids.several().take(20_000).collect();
+        for id in &all {
+            recent.record(*id, POINT, outcome(1), now);
+        }
+        recent.drop_expired(now + RETENTION_MS);
+        assert!(
+            all.iter()
+                .all(|id| recent.recall(*id, now) == WriteStatus::Known(outcome(1)))
+        );
+        recent.drop_expired(now + RETENTION_MS + 1);
+        assert_eq!(
+            (recent.recall(all[0], now), allocated()),
+            (WriteStatus::Unknown, 0)
+        );
+    }
+}
+
+#[test]
+fn every_part_of_a_result_is_kept() {
+    let (recent, ids) = (ResultCache::default(), WriteIds::default());
+    for flags in 0..8 {
+        let outcome = WriteOutcome {
+            version: i64::MAX - flags,
+            existed: flags & 1 != 0,
+            is_undone: flags & 2 != 0,
+            is_unmet: flags & 4 != 0,
+        };
+        let (id, point, age_ms) = (ids.next(), u32::MAX - flags as u32, 5);
+        recent.record(id, point, outcome, 10);
+        assert_eq!(
+            pages(&recent, 15, &[point]),
+            [CachedResult {
+                id,
+                point,
+                outcome,
+                age_ms
+            }]
+        );
+    }
+}

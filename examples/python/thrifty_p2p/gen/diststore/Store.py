@@ -176,8 +176,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
         the previous page after that. A key that has a value throughout the listing appears exactly once.
 
-        Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
-        a member does not answer within ten seconds, or if keys may be beyond a network partition.
+        The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
+        network partition. While a member lacks `scan_sorted`, every page walks through all keys.
 
         Parameters:
          - prefix
@@ -240,6 +240,20 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
          - placement_id
          - cursor
          - range
+         - with_values
+
+        """
+        pass
+
+    def scan_sorted(self, placement_id, range, limit, with_values):
+        """
+        Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
+        To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
+
+        Parameters:
+         - placement_id
+         - range
+         - limit
          - with_values
 
         """
@@ -905,8 +919,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
         the previous page after that. A key that has a value throughout the listing appears exactly once.
 
-        Every page walks through all keys of the cluster, so ask for large pages. The call is refused if
-        a member does not answer within ten seconds, or if keys may be beyond a network partition.
+        The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
+        network partition. While a member lacks `scan_sorted`, every page walks through all keys.
 
         Parameters:
          - prefix
@@ -1111,6 +1125,49 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "scan failed: unknown result")
+
+    def scan_sorted(self, placement_id, range, limit, with_values):
+        """
+        Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
+        To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
+
+        Parameters:
+         - placement_id
+         - range
+         - limit
+         - with_values
+
+        """
+        self.send_scan_sorted(placement_id, range, limit, with_values)
+        return self.recv_scan_sorted()
+
+    def send_scan_sorted(self, placement_id, range, limit, with_values):
+        self._oprot.writeMessageBegin('scan_sorted', TMessageType.CALL, self._seqid)
+        args = scan_sorted_args()
+        args.placement_id = placement_id
+        args.range = range
+        args.limit = limit
+        args.with_values = with_values
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_scan_sorted(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = scan_sorted_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "scan_sorted failed: unknown result")
 
     def write_as_primary(self, writes, generation):
         """
@@ -1705,6 +1762,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["wait_for_prefix"] = Processor.process_wait_for_prefix
         self._processMap["topology"] = Processor.process_topology
         self._processMap["scan"] = Processor.process_scan
+        self._processMap["scan_sorted"] = Processor.process_scan_sorted
         self._processMap["write_as_primary"] = Processor.process_write_as_primary
         self._processMap["update_as_primary"] = Processor.process_update_as_primary
         self._processMap["stats"] = Processor.process_stats
@@ -2188,6 +2246,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("scan", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_scan_sorted(self, seqid, iprot, oprot):
+        args = scan_sorted_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = scan_sorted_result()
+        try:
+            result.success = self._handler.scan_sorted(args.placement_id, args.range, args.limit, args.with_values)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("scan_sorted", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -3415,6 +3499,63 @@ class scan_result(TBase):
 all_structs.append(scan_result)
 scan_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [ScannedKeys, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class scan_sorted_args(TBase):
+    """
+    Attributes:
+     - placement_id
+     - range
+     - limit
+     - with_values
+
+    """
+
+    __slots__ = (
+        'placement_id',
+        'range',
+        'limit',
+        'with_values',
+    )
+
+
+    def __init__(self, placement_id=None, range=None, limit=None, with_values=None,):
+        self.placement_id = placement_id
+        self.range = range
+        self.limit = limit
+        self.with_values = with_values
+all_structs.append(scan_sorted_args)
+scan_sorted_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'placement_id', None, None, ),  # 1
+    (2, TType.STRUCT, 'range', [KeyRange, None], None, ),  # 2
+    (3, TType.I32, 'limit', None, None, ),  # 3
+    (4, TType.BOOL, 'with_values', None, None, ),  # 4
+)
+
+
+class scan_sorted_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(scan_sorted_result)
+scan_sorted_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [SortedKeys, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

@@ -532,6 +532,30 @@ class ScannedKeys(TBase):
         self.busy = busy
 
 
+class SortedKeys(TBase):
+    """
+    One page of a node's keys, in byte order. It can be empty without being the last page.
+
+    Attributes:
+     - keys
+     - next_key: The first key that the page does not cover. It is absent in the last page.
+     - busy: True if the node is busy with clients. The caller should pause between pages.
+
+    """
+
+    __slots__ = (
+        'keys',
+        'next_key',
+        'busy',
+    )
+
+
+    def __init__(self, keys=None, next_key=None, busy=None,):
+        self.keys = keys
+        self.next_key = next_key
+        self.busy = busy
+
+
 class ServerStats(TBase):
     """
     The counters of a node's Thrift server since the node started.
@@ -1546,6 +1570,13 @@ ScannedKeys.thrift_spec = (
     None,  # 0
     (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
     (2, TType.STRUCT, 'next_page', [Cursor, None], None, ),  # 2
+    (3, TType.BOOL, 'busy', None, None, ),  # 3
+)
+all_structs.append(SortedKeys)
+SortedKeys.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
+    (2, TType.STRING, 'next_key', 'BINARY', None, ),  # 2
     (3, TType.BOOL, 'busy', None, None, ),  # 3
 )
 all_structs.append(ServerStats)

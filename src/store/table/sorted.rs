@@ -1,0 +1,154 @@
+//! Reads a table in the order of its keys, at a cost that depends on the page and not on the table.
+//!
+//! Each stripe has its own index by key, so that writes of different stripes share no lock. A page is a merge of
+//! all stripes, which is done in rounds. A round reads a few rows from each stripe. The smallest key that it has
+//! left unread in any stripe is its *horizon*. All keys before the horizon have been seen, so the round returns
+//! them, and the next round starts at the horizon. Every key is thus returned by exactly one round.
+
+use super::pages::SCAN_LIMIT;
+use super::row::Row;
+use super::{STRIPES, Table};
+use crate::store::versions::{Entry, Value};
+
+/// The number of rows that the first round reads from each stripe. That is enough for a few hundred keys. Each
+/// further round reads twice as many, up to [`MAX_PER_STRIPE`].
+const FIRST_PER_STRIPE: usize = 4;
+
+/// Limits the rows that the last round of a page reads in vain.
+const MAX_PER_STRIPE: usize = 32;
+
+/// The keys that start with `prefix`, from `first` (inclusive) up to `limit` (exclusive).
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Span<'a> {
+    pub prefix: &'a [u8],
+    pub first: &'a [u8],
+    pub limit: Option<&'a [u8]>,
+}
+
+impl Span<'_> {
+    pub fn contains(&self, key: &[u8]) -> bool {
+        let is_before_limit = self.limit.is_none_or(|limit| key < limit);
+        key.starts_with(self.prefix) && key >= self.first && is_before_limit
+    }
+}
+
+/// Entries in the order of their keys.
+#[derive(Debug, Default)]
+pub(crate) struct SortedPage {
+    pub entries: Vec<(Vec<u8>, Entry)>,
+    /// The keys and versions of the entries that are still pending.
+    pub unfinished: Vec<(Vec<u8>, i64)>,
+    /// The first key that the page does not cover, or `None` if it covers the rest of the span.
+    pub next: Option<Vec<u8>>,
+}
+
+/// A row that a round has selected.
+struct Selected {
+    /// The key with its value. Unlike a copy of the key, this is cheap for a long key too.
+    pair: Value,
+    version: i64,
+    is_tombstone: bool,
+    is_finished: bool,
+    /// The number of bytes that the row adds to the page.
+    size: usize,
+}
+
+/// The rows that one round has selected, in the order of their keys.
+struct Round {
+    rows: Vec<Selected>,
+    horizon: Option<Vec<u8>>,
+    scanned: usize,
+}
+
+impl Table {
+    /// Returns the first rows in `span` that `select` chooses, among the values and the pending deletions.
+    /// `select` returns how many bytes the row adds to the page. It must be quick, because it runs while a stripe
+    /// is locked.
+    ///
+    /// The page ends when it has `max_keys` rows or `max_bytes` bytes, which must both be positive. It also ends
+    /// after about 50,000 rows have been scanned, so it can be empty without being the last page.
+    pub(crate) fn sorted_page(
+        &self,
+        span: Span<'_>,
+        (max_keys, max_bytes): (usize, usize),
+        select: impl Fn(&Row<'_>) -> Option<usize>,
+    ) -> SortedPage {
+        let mut page = SortedPage::default();
+        let (mut bytes, mut scanned, mut per_stripe) = (0, 0, FIRST_PER_STRIPE);
+        let is_full =
+            |page: &SortedPage, bytes| page.entries.len() >= max_keys || bytes >= max_bytes;
+        loop {
+            let first = page.next.as_deref().unwrap_or(span.first.max(span.prefix));
+            let round = self.round(Span { first, ..span }, per_stripe, &select);
+            for row in round.rows {
+                if is_full(&page, bytes) {
+                    page.next = Some(row.pair.key().to_vec());
+                    return page;
+                }
+                bytes += row.size;
+                page.push(row);
+            }
+            page.next = round.horizon;
+            scanned += round.scanned;
+            if page.next.is_none() || is_full(&page, bytes) || scanned >= SCAN_LIMIT {
+                return page;
+            }
+            per_stripe = (2 * per_stripe).min(MAX_PER_STRIPE);
+        }
+    }
+
+    /// Reads up to `per_stripe` rows from each stripe. `span.first` must not be smaller than `span.prefix`.
+    fn round(
+        &self,
+        span: Span<'_>,
+        per_stripe: usize,
+        select: impl Fn(&Row<'_>) -> Option<usize>,
+    ) -> Round {
+        let (mut rows, mut scanned) = (Vec::new(), 0);
+        let mut horizon: Option<Vec<u8>> = None;
+        for number in 0..STRIPES {
+            let stripe = self.stripe(number);
+            for (nth, row) in stripe.by_key_from(span.first).enumerate() {
+                let key = row.key().bytes;
+                if !span.contains(key) || horizon.as_deref().is_some_and(|end| key >= end) {
+                    break;
+                }
+                if nth == per_stripe {
+                    horizon = Some(key.to_vec());
+                    break;
+                }
+                scanned += 1;
+                if let Some(size) = select(&row) {
+                    rows.push(Selected {
+                        pair: row.pair(),
+                        version: row.version,
+                        is_tombstone: row.is_tombstone,
+                        is_finished: row.is_finished(),
+                        size,
+                    });
+                }
+            }
+        }
+        // The first stripes were read before the horizon had moved to its final place.
+        if let Some(horizon) = horizon.as_deref() {
+            rows.retain(|row| row.pair.key() < horizon);
+        }
+        rows.sort_unstable_by(|one, other| one.pair.key().cmp(other.pair.key()));
+        Round {
+            rows,
+            horizon,
+            scanned,
+        }
+    }
+}
+
+impl SortedPage {
+    fn push(&mut self, row: Selected) {
+        let (key, version) = (row.pair.key().to_vec(), row.version);
+        if !row.is_finished {
+            self.unfinished.push((key.clone(), version));
+        }
+        let value = (!row.is_tombstone).then_some(row.pair);
+        self.entries.push((key, Entry { version, value }));
+    }
+}

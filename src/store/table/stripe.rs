@@ -1,0 +1,145 @@
+//! `Stripe`: the rows in one range of points, with an index by point and an index by key.
+
+use super::chunks::{Chunks, Slot};
+use super::index::{Index, Position};
+use super::row::Row;
+use crate::store::placement::Key;
+
+#[derive(Debug, Default)]
+pub(super) struct Stripe {
+    rows: Chunks,
+    /// All rows, ordered by point and then by key. A lookup usually reads no row but the one that it finds.
+    by_point: Index<(u32, Slot)>,
+    /// The rows that [may have a value](Row::may_have_value), ordered by key. Leaving out the tombstones keeps a
+    /// listing from paying for the keys that were deleted in the last hour.
+    by_key: Index<Slot>,
+}
+
+impl Stripe {
+    /// Returns the number of rows.
+    pub fn len(&self) -> usize {
+        self.by_point.len()
+    }
+
+    /// Returns a number that is larger than every slot in use.
+    pub fn end(&self) -> Slot {
+        self.rows.end()
+    }
+
+    /// Returns the row in a slot, or `None` if the slot is free.
+    pub fn row_in(&self, slot: Slot) -> Option<Row<'_>> {
+        self.rows.is_used(slot).then(|| self.rows.get(slot))
+    }
+
+    /// Returns all rows, in no particular order.
+    pub fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        (0..self.end()).filter_map(|slot| self.row_in(slot))
+    }
+
+    pub fn find(&self, key: Key<'_>) -> Option<Row<'_>> {
+        Some(self.rows.get(self.search(key).1?))
+    }
+
+    /// Returns the rows from `first` on, ordered by point.
+    pub fn by_point_from(&self, first: Key<'_>) -> impl Iterator<Item = Row<'_>> {
+        let slots = self.by_point.iter_from(self.search(first).0);
+        slots.map(|(_, slot)| self.rows.get(slot))
+    }
+
+    /// Returns the rows that may have a value, from the key `first` on, ordered by key.
+    pub fn by_key_from(&self, first: &[u8]) -> impl Iterator<Item = Row<'_>> {
+        let slots = self.by_key.iter_from(self.seek_key(first));
+        slots.map(|slot| self.rows.get(slot))
+    }
+
+    /// Stores a row, replacing the row with the same key if there is one.
+    pub fn put(&mut self, row: &Row<'_>) {
+        let key = row.key();
+        let (slot, was_listed) = match self.search(key) {
+            (_, Some(slot)) => {
+                let was_listed = self.rows.get(slot).may_have_value();
+                self.rows.replace(slot, row);
+                (slot, was_listed)
+            }
+            (position, None) => {
+                let slot = self.rows.insert(row);
+                self.by_point.insert(position, (key.point, slot));
+                (slot, false)
+            }
+        };
+        if row.may_have_value() && !was_listed {
+            self.by_key.insert(self.seek_key(key.bytes), slot);
+        } else if !row.may_have_value() && was_listed {
+            self.unlist(key, slot);
+        }
+    }
+
+    /// Marks the row of `key` as committed, if it has this version.
+    pub fn finish(&mut self, key: Key<'_>, version: i64) {
+        let (_, Some(slot)) = self.search(key) else {
+            return;
+        };
+        let row = self.rows.get(slot);
+        if row.version != version || row.is_finished() {
+            return;
+        }
+        if row.is_tombstone {
+            self.unlist(key, slot);
+        }
+        Row::mark_finished(self.rows.encoded_mut(slot));
+    }
+
+    /// Increases the age of the row in a slot, if that row is a tombstone.
+    pub fn age_tombstone(&mut self, slot: Slot) {
+        if self.row_in(slot).is_some_and(|row| row.is_tombstone) {
+            Row::increase_age(self.rows.encoded_mut(slot));
+        }
+    }
+
+    pub fn remove(&mut self, key: Key<'_>) {
+        let (position, Some(slot)) = self.search(key) else {
+            return;
+        };
+        // The row goes last, because the search in the index reads it.
+        if self.rows.get(slot).may_have_value() {
+            self.unlist(key, slot);
+        }
+        self.by_point.remove(position);
+        self.rows.remove(slot);
+    }
+
+    /// Returns the position at which `key` belongs in `by_point`, and its slot if it has a row.
+    fn search(&self, key: Key<'_>) -> (Position, Option<Slot>) {
+        let bytes = |slot| self.rows.get(slot).key().bytes;
+        let position = self.by_point.seek(|(point, slot)| {
+            if point == key.point {
+                return bytes(slot) < key.bytes;
+            }
+            point < key.point
+        });
+        match self.by_point.get(position) {
+            Some((point, slot)) if point == key.point && bytes(slot) == key.bytes => {
+                (position, Some(slot))
+            }
+            _ => (position, None),
+        }
+    }
+
+    /// Returns the position at which `key` belongs in `by_key`.
+    fn seek_key(&self, key: &[u8]) -> Position {
+        self.by_key
+            .seek(|slot| self.rows.get(slot).key().bytes < key)
+    }
+
+    /// Removes a row from `by_key`.
+    fn unlist(&mut self, key: Key<'_>, slot: Slot) {
+        let removed = self.by_key.remove(self.seek_key(key.bytes));
+        assert_eq!(removed, slot, "the index by key must match the rows");
+    }
+
+    /// Returns the bytes that the stripe has allocated, without the keys and values of large rows.
+    #[cfg(test)]
+    pub fn allocated(&self) -> usize {
+        self.rows.allocated() + self.by_point.allocated() + self.by_key.allocated()
+    }
+}
