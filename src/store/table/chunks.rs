@@ -84,6 +84,12 @@ impl Chunks {
         Row::decode(self.encoded(slot), &self.large)
     }
 
+    /// Returns the key of the row in a slot, which must be in use.
+    #[inline]
+    pub fn key(&self, slot: Slot) -> &[u8] {
+        self.get(slot).key().bytes
+    }
+
     #[inline]
     fn encoded(&self, slot: Slot) -> &[u8] {
         let slot = slot as usize;

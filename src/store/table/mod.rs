@@ -8,14 +8,16 @@
 //! committed (see `storage::pending_writes`). Names in this module say "unfinished" for pending, and
 //! "finished" for committed.
 //!
-//! A `stripe` stores its rows in `chunks`, and has an `index` by point and another by key. Lookups and
+//! A `stripe` stores its rows in `chunks`, and has a `point_index` and a `key_index`. Lookups and
 //! `pages` use the first index, and `sorted` pages use the second.
 
+mod block;
 mod capacity;
 mod chunks;
 mod digests;
-mod index;
+mod key_index;
 mod pages;
+mod point_index;
 mod row;
 mod sorted;
 mod stripe;

@@ -1,7 +1,8 @@
 //! `Stripe`: the rows in one range of points, with an index by point and an index by key.
 
 use super::chunks::{Chunks, Slot};
-use super::index::{Index, Position};
+use super::key_index::KeyIndex;
+use super::point_index::{PointIndex, Position};
 use super::row::Row;
 use crate::store::placement::Key;
 
@@ -9,10 +10,10 @@ use crate::store::placement::Key;
 pub(super) struct Stripe {
     rows: Chunks,
     /// All rows, ordered by point and then by key. A lookup usually reads no row but the one that it finds.
-    by_point: Index<(u32, Slot)>,
+    by_point: PointIndex,
     /// The rows that [may have a value](Row::may_have_value), ordered by key. Leaving out the tombstones keeps a
     /// listing from paying for the keys that were deleted in the last hour.
-    by_key: Index<Slot>,
+    by_key: KeyIndex,
 }
 
 impl Stripe {
@@ -43,12 +44,12 @@ impl Stripe {
     /// Returns the rows from `first` on, ordered by point.
     pub fn by_point_from(&self, first: Key<'_>) -> impl Iterator<Item = Row<'_>> {
         let slots = self.by_point.iter_from(self.search(first).0);
-        slots.map(|(_, slot)| self.rows.get(slot))
+        slots.map(|slot| self.rows.get(slot))
     }
 
     /// Returns the rows that may have a value, from the key `first` on, ordered by key.
     pub fn by_key_from(&self, first: &[u8]) -> impl Iterator<Item = Row<'_>> {
-        let slots = self.by_key.iter_from(self.seek_key(first));
+        let slots = self.by_key.iter_from(first, &self.rows);
         slots.map(|slot| self.rows.get(slot))
     }
 
@@ -63,14 +64,14 @@ impl Stripe {
             }
             (position, None) => {
                 let slot = self.rows.insert(row);
-                self.by_point.insert(position, (key.point, slot));
+                self.by_point.insert(position, key.point, slot);
                 (slot, false)
             }
         };
         if row.may_have_value() && !was_listed {
-            self.by_key.insert(self.seek_key(key.bytes), slot);
+            self.by_key.insert(slot, &self.rows);
         } else if !row.may_have_value() && was_listed {
-            self.unlist(key, slot);
+            self.by_key.remove(slot, &self.rows);
         }
     }
 
@@ -84,7 +85,7 @@ impl Stripe {
             return;
         }
         if row.is_tombstone {
-            self.unlist(key, slot);
+            self.by_key.remove(slot, &self.rows);
         }
         Row::mark_finished(self.rows.encoded_mut(slot));
     }
@@ -102,7 +103,7 @@ impl Stripe {
         };
         // The row goes last, because the search in the index reads it.
         if self.rows.get(slot).may_have_value() {
-            self.unlist(key, slot);
+            self.by_key.remove(slot, &self.rows);
         }
         self.by_point.remove(position);
         self.rows.remove(slot);
@@ -110,31 +111,7 @@ impl Stripe {
 
     /// Returns the position at which `key` belongs in `by_point`, and its slot if it has a row.
     fn search(&self, key: Key<'_>) -> (Position, Option<Slot>) {
-        let bytes = |slot| self.rows.get(slot).key().bytes;
-        let position = self.by_point.seek(|(point, slot)| {
-            if point == key.point {
-                return bytes(slot) < key.bytes;
-            }
-            point < key.point
-        });
-        match self.by_point.get(position) {
-            Some((point, slot)) if point == key.point && bytes(slot) == key.bytes => {
-                (position, Some(slot))
-            }
-            _ => (position, None),
-        }
-    }
-
-    /// Returns the position at which `key` belongs in `by_key`.
-    fn seek_key(&self, key: &[u8]) -> Position {
-        self.by_key
-            .seek(|slot| self.rows.get(slot).key().bytes < key)
-    }
-
-    /// Removes a row from `by_key`.
-    fn unlist(&mut self, key: Key<'_>, slot: Slot) {
-        let removed = self.by_key.remove(self.seek_key(key.bytes));
-        assert_eq!(removed, slot, "the index by key must match the rows");
+        self.by_point.search(key, &self.rows)
     }
 
     /// Returns the bytes that the stripe has allocated, without the keys and values of large rows.

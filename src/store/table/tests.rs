@@ -342,6 +342,29 @@ fn a_table_agrees_with_a_map_after_any_changes() {
     }
 }
 
+#[test]
+fn keys_are_listed_in_order_whatever_prefixes_they_share() {
+    // All keys are in one stripe. Each group arrives after the blocks have chosen prefixes that it lacks.
+    let (table, mut model) = (Table::default(), BTreeMap::new());
+    let prefixes: [&[u8]; 6] = [b"m:", &[b'm'; 40], b"", b"m:\0\0\0\0", &[255; 5], b"m"];
+    for (version, prefix) in (1..).zip(prefixes.iter().cycle().take(12)) {
+        for number in 0..400 {
+            let bytes = &[*prefix, (number * 151 % 400).to_string().as_bytes()].concat();
+            let mut entry = entry(version, "v");
+            model.insert(bytes.clone(), entry.clone());
+            if version > 6 && (version % 2 == 0 || number % 3 == 0) {
+                entry.value = None;
+                model.remove(bytes);
+            }
+            table.apply(Key { point: 0, bytes }, entry);
+        }
+    }
+    assert_eq!(
+        sorted_entries(&table, Span::default(), 50),
+        Vec::from_iter(model)
+    );
+}
+
 fn table_of(count: usize) -> Table {
     let (table, value) = (Table::default(), "v".repeat(100));
     for number in 0..count {
