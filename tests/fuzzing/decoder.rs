@@ -20,7 +20,7 @@ pub trait Decoder {
 }
 
 /// The methods that have a number of their own.
-const METHODS: [&str; 47] = [
+const METHODS: [&str; 48] = [
     "ping",
     "service_type",
     "service_types",
@@ -45,6 +45,7 @@ const METHODS: [&str; 47] = [
     "fetch_many",
     "topology",
     "scan",
+    "scan_sorted",
     "write_as_primary",
     "replicate",
     "wait_until_finished",

@@ -123,6 +123,7 @@ impl Replies {
             "scan" => client
                 .scan(0, Default::default(), Default::default(), true)
                 .map(drop),
+            "scan_sorted" => client.scan_sorted(0, Default::default(), 1, true).map(drop),
             "write_as_primary" => client.write_as_primary(Vec::new(), 0).map(drop),
             "replicate" => client
                 .replicate(Default::default(), Vec::new(), 0, 0)

@@ -10,8 +10,8 @@ use thrifty_p2p::diststore::{
     ChangedKeys, CommittedKeys, Copy, Cursor, KeyPage, KeyRange, KeyValue, ListedKey, NodeId,
     NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus,
     RecentWrite, RecentWrites, Refused, Rejection, ReplicateResult, Saved, ScannedKeys,
-    ServerStats, StatusReply, StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind,
-    Write, WriteId, WriteResult,
+    ServerStats, SortedKeys, StatusReply, StoreSyncClient, TStoreSyncClient, Topology, Update,
+    UpdateKind, Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient,
@@ -252,6 +252,10 @@ fn requests() -> Vec<Seed> {
             let range = KeyRange::new(key(), key(), value());
             c.scan(PLACEMENT_ID, Cursor::new(7, key()), range, true)
         }),
+        request("scan_sorted", |c| {
+            let range = KeyRange::new(key(), key(), value());
+            c.scan_sorted(PLACEMENT_ID, range, 10, true)
+        }),
         request("write_as_primary", |c| {
             c.write_as_primary(vec![write(value())], UNIX_MILLIS)
         }),
@@ -470,6 +474,10 @@ fn replies() -> Vec<Seed> {
         record(
             "scan",
             &ScannedKeys::new(vec![listed()], Cursor::new(9, None), true),
+        ),
+        record(
+            "scan_sorted",
+            &SortedKeys::new(vec![listed()], b"kez".to_vec(), true),
         ),
         record(
             "write_as_primary",
