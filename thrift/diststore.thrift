@@ -535,10 +535,10 @@ struct KeyValue {
     4: optional i64 expires_at,
 }
 
-/** Digests of the entries that a puller has in consecutive stripes, starting with the stripe of its cursor. */
+/** Digests of the entries that a puller has in consecutive buckets, starting with the bucket of its cursor. */
 struct RangeDigests {
-    /** The stripe after the last one that the digests cover. */
-    1: i32 end_stripe,
+    /** The bucket after the last one that the digests cover. */
+    1: i32 end_bucket,
     /** The digest of each bucket that is not empty. A bucket's number is the top 16 bits of its points. */
     2: map<i32, i64> buckets,
 }

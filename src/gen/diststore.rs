@@ -4163,19 +4163,19 @@ impl Default for KeyValue {
 // RangeDigests
 //
 
-/// Digests of the entries that a puller has in consecutive stripes, starting with the stripe of its cursor.
+/// Digests of the entries that a puller has in consecutive buckets, starting with the bucket of its cursor.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RangeDigests {
-  /// The stripe after the last one that the digests cover.
-  pub end_stripe: Option<i32>,
+  /// The bucket after the last one that the digests cover.
+  pub end_bucket: Option<i32>,
   /// The digest of each bucket that is not empty. A bucket's number is the top 16 bits of its points.
   pub buckets: Option<BTreeMap<i32, i64>>,
 }
 
 impl RangeDigests {
-  pub fn new<F1, F2>(end_stripe: F1, buckets: F2) -> RangeDigests where F1: Into<Option<i32>>, F2: Into<Option<BTreeMap<i32, i64>>> {
+  pub fn new<F1, F2>(end_bucket: F1, buckets: F2) -> RangeDigests where F1: Into<Option<i32>>, F2: Into<Option<BTreeMap<i32, i64>>> {
     RangeDigests {
-      end_stripe: end_stripe.into(),
+      end_bucket: end_bucket.into(),
       buckets: buckets.into(),
     }
   }
@@ -4216,7 +4216,7 @@ impl TSerializable for RangeDigests {
     }
     i_prot.read_struct_end()?;
     let ret = RangeDigests {
-      end_stripe: f_1,
+      end_bucket: f_1,
       buckets: f_2,
     };
     Ok(ret)
@@ -4224,7 +4224,7 @@ impl TSerializable for RangeDigests {
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(fld_var) = self.end_stripe {
+    if let Some(fld_var) = self.end_bucket {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
@@ -4247,7 +4247,7 @@ impl TSerializable for RangeDigests {
 impl Default for RangeDigests {
   fn default() -> Self {
     RangeDigests{
-      end_stripe: Some(0),
+      end_bucket: Some(0),
       buckets: Some(BTreeMap::new()),
     }
   }

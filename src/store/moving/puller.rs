@@ -2,7 +2,7 @@
 //!
 //! A node may already have many of the keys, from its data directory or from before a network partition. It
 //! then sends digests of its keys with each request, and the source skips the buckets whose digests match.
-//! The digests of one request cover as many stripes as it takes to fill them, so the number of requests depends
+//! The digests of one request cover as many buckets as it takes to fill them, so the number of requests depends
 //! on the amount of data. A source of an older release compares only one stripe for each request.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
 use crate::store::storage::Storage;
-use crate::store::table::{BUCKETS, Page, STRIPES, bucket_at};
+use crate::store::table::{BUCKETS, Page, STRIPES};
 use crate::store::wire::from_page;
 use crate::sys::{Instant, processor_time};
 
@@ -43,7 +43,7 @@ const MIN_COMPARED: usize = 32 * 1024;
 /// How much a source can compare for one request.
 #[derive(Clone, Copy)]
 enum Comparison {
-    /// A range of stripes. This is assumed until a page shows otherwise.
+    /// A range of buckets. This is assumed until a page shows otherwise.
     Range,
     /// One stripe, because the source runs an older release.
     Stripe,
@@ -215,15 +215,18 @@ impl Puller {
             return;
         };
         let first = pull.cursor.stripe;
-        let (end, min_bytes) = match comparison {
-            Comparison::Range => (STRIPES, MIN_COMPARED),
-            Comparison::Stripe => (first + 1, MIN_COMPARED_BY_STRIPE),
+        let is_shared = |key: Key<'_>| shared.include(key);
+        let digests = match comparison {
+            Comparison::Range if held.bytes() >= MIN_COMPARED => {
+                held.digests(pull.cursor.bucket()..STRIPES * BUCKETS, is_shared)
+            }
+            Comparison::Stripe if held.bytes() >= MIN_COMPARED_BY_STRIPE => {
+                held.digests_of_stripe(first, is_shared)
+            }
+            Comparison::Range | Comparison::Stripe => return,
         };
-        if held.bytes() < min_bytes {
-            return;
-        }
-        let digests = held.digests(first..end, |key| shared.include(key));
-        // An older source ignores the range, so the first stripe is also sent in the form that it knows.
+        // An older source ignores the range, so the first stripe is also sent in the form that it knows. The
+        // buckets outside the range look empty to that source, so it sends their keys.
         pull.digests = digests.to_stripe(first);
         pull.range_digests = Some(digests);
     }
@@ -237,13 +240,10 @@ impl Puller {
             return;
         };
         // The digests only cover the shared keys. Any other recovered key in these buckets may be stale.
-        let is_same = |key: Key<'_>| same.contains(&bucket_at(key.point)) && shared.include(key);
-        let stripes: BTreeSet<usize> = same.iter().map(|bucket| bucket / BUCKETS).collect();
-        for stripe in stripes {
-            for (key, entry) in recovered.rows_of(stripe, is_same) {
-                // The entry came from this node's disk, so it does not have to be written again.
-                self.storage.table.apply(Key::new(&key), entry);
-            }
+        let same = Vec::from_iter(same.iter().copied());
+        for (key, entry) in recovered.rows_in(&same, |key| shared.include(key)) {
+            // The entry came from this node's disk, so it does not have to be written again.
+            self.storage.table.apply(Key::new(&key), entry);
         }
     }
 }

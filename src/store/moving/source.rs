@@ -54,12 +54,12 @@ impl PageSource {
             (rebalance.transfer_filter(pull)?, shared)
         };
         let is_shared = |key: Key<'_>| shared.as_ref().is_some_and(|keys| keys.include(key));
-        let (mut same, mut end) = (Vec::new(), STRIPES);
+        let (mut same, mut end) = (Vec::new(), STRIPES * BUCKETS);
         if let Some(theirs) = self.digests_to_compare(pull) {
-            let stripes = pull.cursor.stripe..theirs.end;
-            let own = self.storage.table.digests(stripes, is_shared);
+            let buckets = pull.cursor.bucket()..theirs.end;
+            let own = self.storage.table.digests(buckets, is_shared);
             same = own.matching(&theirs);
-            // Keys beyond the compared stripes would all be sent, although the puller may have them.
+            // Keys beyond the compared buckets would all be sent, although the puller may have them.
             end = own.end;
         }
         let has_same = |key: Key<'_>| same.binary_search(&bucket_at(key.point)).is_ok();
@@ -67,10 +67,13 @@ impl PageSource {
         let may_include = |points| filter.may_include_points(points);
         let is_busy = self.throttle.is_busy(Instant::now());
         let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
-        let mut page = self
-            .storage
-            .table
-            .page(&pull.cursor, max_bytes, end, may_include, includes);
+        let mut page = self.storage.table.page_until_bucket(
+            &pull.cursor,
+            max_bytes,
+            end,
+            may_include,
+            includes,
+        );
         // If this node was isolated before or during the scan, the other members may have continued without
         // it, and the page may be stale. The page must not contain pending writes either, because the puller
         // would treat them as committed although they may still be rolled back.

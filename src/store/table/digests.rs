@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::Table;
+use super::{Cursor, LOCKED_SCAN, Row, Table};
 use crate::store::placement::Key;
+use crate::store::versions::Entry;
 
 /// The number of buckets per stripe. A bucket is a range of points whose contents two nodes compare by digest.
 pub const BUCKETS: usize = 256;
 
-/// No further stripe is added to the digests once this many rows have been scanned. About as many small keys
-/// fit into a page, so computing the digests takes no longer than building a page.
+/// The digests end with the stripe in which this many rows are reached, or within a larger stripe. About as many
+/// small keys fit into a page, so computing the digests takes about as long as building a page.
 const DIGESTED_ROWS: usize = 8_192;
 
-/// The digests of the buckets in some consecutive stripes. Two nodes compute the same digest for a bucket if
+/// The digests of some consecutive buckets. Two nodes compute the same digest for a bucket if
 /// they have the same committed versions at the same points.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Digests {
-    /// The stripe after the last one that the digests cover.
+    /// The bucket after the last one that the digests cover.
     pub end: usize,
     /// The digest of each bucket that is not empty, by the number that [`bucket_at`] returns.
     pub buckets: BTreeMap<usize, u64>,
@@ -27,7 +28,7 @@ impl Digests {
     /// Decodes the older form of digests, which lists every bucket of one stripe.
     pub fn of_stripe(stripe: usize, digests: &[u64]) -> Digests {
         Digests {
-            end: stripe + 1,
+            end: buckets_of(stripe).end,
             buckets: buckets_of(stripe).zip(digests.iter().copied()).collect(),
         }
     }
@@ -51,24 +52,95 @@ impl Digests {
 }
 
 impl Table {
-    /// Returns the digests of the rows that `wanted` selects. They cover the first of `stripes`, and as many
+    /// Returns the digests of the rows that `wanted` selects. They cover the first of `buckets`, and as many
     /// of the following ones as a bounded scan allows.
-    pub fn digests(&self, stripes: Range<usize>, wanted: impl Fn(Key<'_>) -> bool) -> Digests {
-        let (mut end, mut scanned) = (stripes.start, 0);
+    pub fn digests(&self, buckets: Range<usize>, wanted: impl Fn(Key<'_>) -> bool) -> Digests {
+        self.digests_within(buckets, DIGESTED_ROWS, wanted)
+    }
+
+    /// Returns the digests of a whole stripe, however large it is. A node of an older release needs them all.
+    pub fn digests_of_stripe(&self, stripe: usize, wanted: impl Fn(Key<'_>) -> bool) -> Digests {
+        self.digests_within(buckets_of(stripe), usize::MAX, wanted)
+    }
+
+    /// Adds no further stripe after `max_rows` rows, and no further bucket after that many rows of one stripe.
+    fn digests_within(
+        &self,
+        range: Range<usize>,
+        max_rows: usize,
+        wanted: impl Fn(Key<'_>) -> bool,
+    ) -> Digests {
+        let (mut end, mut scanned) = (range.start, 0);
         let mut buckets: BTreeMap<usize, u64> = BTreeMap::new();
-        while end < stripes.end && scanned < DIGESTED_ROWS {
-            self.each_row(end, |row| {
-                scanned += 1;
+        while end < range.end && scanned < max_rows {
+            let (first, mut in_stripe, mut previous) = (end, 0, end);
+            end = range.end.min(buckets_of(first / BUCKETS).end);
+            self.each_row_in(first..end, |row| {
+                let bucket = bucket_at(row.point);
+                // A digest must cover its whole bucket, because a match omits the whole bucket.
+                if in_stripe >= max_rows && bucket != previous {
+                    end = bucket;
+                    return false;
+                }
+                (in_stripe, previous) = (in_stripe + 1, bucket);
                 if wanted(row.key()) {
                     let version = row.version ^ -i64::from(row.is_unfinished);
                     let digest = mix(version as u64 ^ mix(row.point.into()));
-                    let sum = buckets.entry(bucket_at(row.point)).or_default();
+                    let sum = buckets.entry(bucket).or_default();
                     *sum = sum.wrapping_add(digest);
                 }
+                true
             });
-            end += 1;
+            scanned += in_stripe;
         }
         Digests { end, buckets }
+    }
+
+    /// Returns the keys and entries that `wanted` selects in some buckets, which must be in ascending order.
+    pub(crate) fn rows_in(
+        &self,
+        buckets: &[usize],
+        wanted: impl Fn(Key<'_>) -> bool,
+    ) -> Vec<(Vec<u8>, Entry)> {
+        let mut rows = Vec::new();
+        for same_stripe in buckets.chunk_by(|one, next| one / BUCKETS == next / BUCKETS) {
+            let range = same_stripe[0]..same_stripe[same_stripe.len() - 1] + 1;
+            self.each_row_in(range, |row| {
+                if same_stripe.binary_search(&bucket_at(row.point)).is_ok() && wanted(row.key()) {
+                    rows.push((row.key().bytes.to_vec(), row.entry()));
+                }
+                true
+            });
+        }
+        rows
+    }
+
+    /// Visits the rows in some buckets of one stripe in the order of their points, until `visit` returns false.
+    /// Releases the lock at short intervals.
+    fn each_row_in(&self, buckets: Range<usize>, mut visit: impl FnMut(&Row<'_>) -> bool) {
+        let mut next = Some(((buckets.start as u32) << 16, Vec::new()));
+        while let Some((point, ref bytes)) = next.take() {
+            let stripe = self.stripe(buckets.start / BUCKETS);
+            for (nth, row) in stripe.by_point_from(Key { point, bytes }).enumerate() {
+                if nth == LOCKED_SCAN {
+                    next = Some((row.point, row.key().bytes.to_vec()));
+                    break;
+                }
+                if bucket_at(row.point) >= buckets.end || !visit(&row) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl Cursor {
+    /// Returns the bucket in which a scan from this cursor starts.
+    pub(crate) fn bucket(&self) -> usize {
+        let Range { start, end } = buckets_of(self.stripe);
+        let after = self.after.as_deref().map(Key::new);
+        // The cursor may come from another node, so its key need not be in its stripe.
+        after.map_or(start, |key| bucket_at(key.point).clamp(start, end - 1))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::row::Row;
-use super::{Cursor, Table};
+use super::{BUCKETS, Cursor, STRIPES, Table, bucket_at};
 use crate::store::placement::Key;
 use crate::store::versions::Entry;
 
@@ -48,6 +48,20 @@ impl Table {
         self.page_by(cursor, max_bytes, end, may_be_wanted, select)
     }
 
+    /// Like [`page`](Table::page), but `end` is a bucket. A cursor can only point behind a key, so a page that
+    /// ends within a stripe also covers the first row after its end. Otherwise it might not advance at all.
+    pub(crate) fn page_until_bucket(
+        &self,
+        cursor: &Cursor,
+        max_bytes: usize,
+        end: usize,
+        may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
+        wanted: impl Fn(Key<'_>) -> bool,
+    ) -> Page {
+        let select = |row: &Row<'_>| wanted(row.key()).then(|| row.size());
+        self.collect_page(cursor, max_bytes, end, may_be_wanted, select)
+    }
+
     /// Like [`page`](Table::page), but `select` chooses the rows and returns how many bytes each one adds to
     /// the page. `select` must be quick, because it runs while a stripe is locked.
     pub(crate) fn page_by(
@@ -58,7 +72,20 @@ impl Table {
         may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
         select: impl Fn(&Row<'_>) -> Option<usize>,
     ) -> Page {
+        let end = end.min(STRIPES) * BUCKETS;
+        self.collect_page(cursor, max_bytes, end, may_be_wanted, select)
+    }
+
+    fn collect_page(
+        &self,
+        cursor: &Cursor,
+        max_bytes: usize,
+        end_bucket: usize,
+        may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
+        select: impl Fn(&Row<'_>) -> Option<usize>,
+    ) -> Page {
         let mut page = Page::default();
+        let end = end_bucket.div_ceil(BUCKETS);
         let (mut bytes, mut scanned) = (0, 0);
         page.next = self.walk(cursor, end, may_be_wanted, |row| {
             scanned += 1;
@@ -69,7 +96,7 @@ impl Table {
                     page.unfinished.push((row.key().bytes.into(), row.version));
                 }
             }
-            bytes < max_bytes && scanned < SCAN_LIMIT
+            bytes < max_bytes && scanned < SCAN_LIMIT && bucket_at(row.point) < end_bucket
         });
         page
     }

@@ -365,6 +365,43 @@ fn keys_are_listed_in_order_whatever_prefixes_they_share() {
     );
 }
 
+#[test]
+fn a_large_stripe_is_compared_in_parts_that_read_each_row_about_once() {
+    // The keys are spread over the first stripe. The puller lacks one of them.
+    let (source, puller, count) = (Table::default(), Table::default(), 20_000);
+    for number in 0..count {
+        let name = format!("{:08x}{:024x}", number * 800, 0);
+        source.apply(Key::new(name.as_bytes()), entry(1, "v"));
+        if number != 12_345 {
+            puller.apply(Key::new(name.as_bytes()), entry(1, "v"));
+        }
+    }
+    let (restored, read) = (Table::default(), Cell::new(0));
+    let counted = |_: Key<'_>| {
+        read.set(read.get() + 1);
+        true
+    };
+    let (mut next, mut pages, mut sent) = (Some(Cursor::default()), 0, 0);
+    while let Some(cursor) = next {
+        let theirs = puller.digests(cursor.bucket()..STRIPES * BUCKETS, counted);
+        let own = source.digests(cursor.bucket()..theirs.end, counted);
+        let same = own.matching(&theirs);
+        let differs = |key: Key<'_>| !same.contains(&bucket_at(key.point));
+        let page = source.page_until_bucket(&cursor, PAGE, own.end, |_| true, differs);
+        (next, pages, sent) = (page.next, pages + 1, sent + page.entries.len());
+        for (key, entry) in puller
+            .rows_in(&same, counted)
+            .into_iter()
+            .chain(page.entries)
+        {
+            restored.apply(Key::new(&key), entry);
+        }
+    }
+    assert_eq!((restored.keys(), pages), (count, 3));
+    assert!(sent < 100, "{sent} keys were sent");
+    assert!(read.get() < 4 * count, "{} rows were read", read.get());
+}
+
 fn table_of(count: usize) -> Table {
     let (table, value) = (Table::default(), "v".repeat(100));
     for number in 0..count {

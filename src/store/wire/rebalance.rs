@@ -9,7 +9,7 @@ use super::{DecodeError, MAX_LISTED_NODES, members};
 use crate::diststore as wire;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
-use crate::store::table::{Cursor, Digests, STRIPES};
+use crate::store::table::{BUCKETS, Cursor, Digests, STRIPES};
 
 /// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
 const MAX_SAVED_NODES: usize = 1_000;
@@ -203,16 +203,16 @@ fn to_range_digests(digests: &Digests) -> wire::RangeDigests {
     let buckets = digests.buckets.iter();
     let buckets = buckets.map(|(bucket, digest)| (*bucket as i32, *digest as i64));
     wire::RangeDigests {
-        end_stripe: Some(digests.end as i32),
+        end_bucket: Some(digests.end as i32),
         buckets: Some(buckets.collect()),
     }
 }
 
 fn from_range_digests(range: wire::RangeDigests, cursor: &Cursor) -> Result<Digests, DecodeError> {
-    let end = usize::try_from(range.end_stripe.unwrap_or(0)).unwrap_or(0);
+    let end = usize::try_from(range.end_bucket.unwrap_or(0)).unwrap_or(0);
     // A page for an empty range would not advance the cursor.
-    if end <= cursor.stripe || end > STRIPES {
-        return Err("the digests must end after the cursor's stripe and within the table".into());
+    if end <= cursor.bucket() || end > STRIPES * BUCKETS {
+        return Err("the digests must end after the cursor's bucket and within the table".into());
     }
     // A number outside the table matches no bucket, so it needs no check.
     let buckets = range.buckets.unwrap_or_default().into_iter();

@@ -1035,22 +1035,22 @@ class KeyValue(TBase):
 
 class RangeDigests(TBase):
     """
-    Digests of the entries that a puller has in consecutive stripes, starting with the stripe of its cursor.
+    Digests of the entries that a puller has in consecutive buckets, starting with the bucket of its cursor.
 
     Attributes:
-     - end_stripe: The stripe after the last one that the digests cover.
+     - end_bucket: The bucket after the last one that the digests cover.
      - buckets: The digest of each bucket that is not empty. A bucket's number is the top 16 bits of its points.
 
     """
 
     __slots__ = (
-        'end_stripe',
+        'end_bucket',
         'buckets',
     )
 
 
-    def __init__(self, end_stripe=None, buckets=None,):
-        self.end_stripe = end_stripe
+    def __init__(self, end_bucket=None, buckets=None,):
+        self.end_bucket = end_bucket
         self.buckets = buckets
 
 
@@ -1739,7 +1739,7 @@ KeyValue.thrift_spec = (
 all_structs.append(RangeDigests)
 RangeDigests.thrift_spec = (
     None,  # 0
-    (1, TType.I32, 'end_stripe', None, None, ),  # 1
+    (1, TType.I32, 'end_bucket', None, None, ),  # 1
     (2, TType.MAP, 'buckets', (TType.I32, None, TType.I64, None, False), None, ),  # 2
 )
 all_structs.append(Pull)
