@@ -19,7 +19,7 @@ def point(key: Key) -> int:
 
     A key that consists of 32 hexadecimal digits is treated as an MD5 hash and is not hashed again.
     """
-    data = as_bytes(key)
+    data = key if type(key) is bytes else as_bytes(key)
     if len(data) == 32 and DIGEST.fullmatch(data):
         return int(data[:8], 16)
     return int.from_bytes(md5(data, usedforsecurity=False).digest()[:4], "big")

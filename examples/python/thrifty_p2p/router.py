@@ -13,9 +13,10 @@ from __future__ import annotations
 import math
 import os
 import struct
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, cast
 
 from .address import name_of
 from .connection import CallFailed, Connection, is_unknown_method, now
@@ -52,6 +53,17 @@ class Topology(NamedTuple):
             return reader
         return self.ring.owner(key)
 
+    def by_primary(self, keys: list[bytes], indexes: list[int], reads: bool) -> dict[str | None, list[int]]:
+        """Groups some of the indexes of `keys` by the primaries of their keys."""
+        is_moving = reads and self.readers and self.read_ring.nodes != self.ring.nodes
+        if len(self.ring.nodes) == 1 and not is_moving:
+            return {self.ring.nodes[0]: indexes}
+        primary = partial(self.primary, reads=True) if is_moving else self.ring.owner
+        groups: dict[str | None, list[int]] = defaultdict(list)
+        for index in indexes:
+            groups[primary(keys[index])].append(index)
+        return groups
+
 
 class Router:
     """Threads may share a router without a lock. Its methods raise `Refused` and `Unavailable`."""
@@ -82,15 +94,17 @@ class Router:
         """
         started = now()
         in_doubt: set[int] = set()  # the indexes of the writes that have an attempt without a result
+        # The ids come from the kernel, because forked processes would all repeat a counter.
+        for write, (origin, number) in zip(writes, struct.iter_unpack("qq", os.urandom(16 * len(writes)))):
+            write.id = write.id or ttypes.WriteId(origin, number)
 
         def attempt(indexes: list[int], node: Connection) -> list[ttypes.WriteResult | None]:
             start = node.by_its_clock(started)
+            deadline = start + int(self._timeout * 1000)
             batch = [writes[index] for index in indexes]
             for index, write in zip(indexes, batch):
                 write.is_retry = index in in_doubt
-                # The id comes from the kernel, because forked processes would all repeat a counter.
-                write.id = write.id or ttypes.WriteId(*struct.unpack("qq", os.urandom(16)))
-                write.started, write.deadline = start, start + int(self._timeout * 1000)
+                write.started, write.deadline = start, deadline
             newly_sent = set(indexes) - in_doubt
             in_doubt.update(newly_sent)
             try:
@@ -174,6 +188,8 @@ class Router:
                     replies, reason, self._stale_at = [], str(e), 0.0
                     if not e.was_connected:
                         self._peers.relay_if_hidden(name, deadline)
+                if len(replies) == len(indexes) == len(keys) and all(replies):
+                    return cast("list[T]", replies)
                 for index, reply in zip(indexes, replies):
                     if reply is not None:
                         results[index] = reply
@@ -195,11 +211,10 @@ class Router:
         if self._peers.is_relayed():
             return {self._peers.contact: indexes}
         groups: dict[str, list[int]] = {}
-        for index in indexes:
-            name = self._topology.primary(keys[index], reads)
+        for name, group in self._topology.by_primary(keys, indexes, reads).items():
             if name is None or self._peers.has_failed(name):
                 name = self._peers.in_order()[0]
-            groups.setdefault(name, []).append(index)
+            groups[name] = sorted(groups.get(name, []) + group)
         return groups
 
     def _check_addresses(self, deadline: float) -> None:

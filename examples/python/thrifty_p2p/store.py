@@ -264,7 +264,9 @@ class Store(Network, Generic[V]):
         """Reads several keys in batches. Returns their values in order, with None for each missing key."""
         keys = several(keys)
         batches = _batches(map(_key, keys), len)
-        values = (found.value for batch in batches for found in self._router.read(batch))
+        values = [found.value for batch in batches for found in self._router.read(batch)]
+        if not self._is_text:
+            return values
         return [None if value is None else self._value_of(key, value) for key, value in zip(keys, values)]
 
     def put_many(
@@ -386,10 +388,16 @@ def _checked(given: Key, what: str, most: int) -> bytes:
 
 
 def _key(key: Key) -> bytes:
+    # The usual types avoid two calls, which is noticeable in a batch.
+    data = key.encode("utf-8", "surrogateescape") if type(key) is str else key
+    if type(data) is bytes and len(data) <= MAX_KEY:
+        return data
     return _checked(key, "key", MAX_KEY)
 
 
 def _value(value: Value) -> bytes:
+    if type(value) is bytes and len(value) <= MAX_VALUE:
+        return value
     return _checked(value, "value", MAX_VALUE)
 
 
@@ -423,10 +431,11 @@ def _batches(
     batch: list[T] = []
     total, limit = 0, max_bytes()
     for item in items:
-        if batch and (len(batch) == most or total + size(item) > limit):
+        length = size(item)
+        if (total + length > limit and batch) or len(batch) == most:
             yield batch
             batch, total, limit = [], 0, max_bytes()
         batch.append(item)
-        total += size(item)
+        total += length
     if batch:
         yield batch
