@@ -139,6 +139,8 @@ struct Update {
     2: Write request,
     /** The number that an INCREMENT adds, which may be negative. */
     3: optional i64 amount,
+    /** Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it. */
+    4: optional i64 expires_at,
 }
 
 /** The result of one write. Check `refused` first, then `differs`. */

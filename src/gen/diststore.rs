@@ -722,6 +722,8 @@ pub struct Update {
   pub request: Option<Write>,
   /// The number that an INCREMENT adds, which may be negative.
   pub amount: Option<i64>,
+  /// Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it.
+  pub expires_at: Option<i64>,
 }
 
 impl Update {
@@ -730,6 +732,7 @@ impl Update {
       kind: kind.into(),
       request: request.into(),
       amount: amount.into(),
+      expires_at: None,
     }
   }
 }
@@ -740,6 +743,7 @@ impl TSerializable for Update {
     let mut f_1: Option<UpdateKind> = None;
     let mut f_2: Option<Write> = None;
     let mut f_3: Option<i64> = None;
+    let mut f_4: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -759,6 +763,10 @@ impl TSerializable for Update {
           let val = i_prot.read_i64()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -770,6 +778,7 @@ impl TSerializable for Update {
       kind: f_1,
       request: f_2,
       amount: f_3,
+      expires_at: f_4,
     };
     Ok(ret)
   }
@@ -791,6 +800,11 @@ impl TSerializable for Update {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.expires_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -802,6 +816,7 @@ impl Default for Update {
       kind: None,
       request: None,
       amount: Some(0),
+      expires_at: Some(0),
     }
   }
 }

@@ -83,6 +83,8 @@ pub struct WriteRequest {
     pub condition: Option<Condition>,
     /// The time at which the value expires, on this process's clock. The primary converts it to cluster time.
     pub expires: Option<Instant>,
+    /// The same time in cluster time, if the caller wants exactly that. An older primary does not get it.
+    pub expires_at: Option<i64>,
     /// The destination of the latest attempt that this process has sent.
     pub sent_to: SentTo,
     /// True if this process chose the id, and starts the write again under a new id if it is rolled back.
@@ -154,6 +156,7 @@ impl WriteRequest {
         let started = Instant::now();
         WriteRequest {
             expires: expiry_of(value.as_ref()),
+            expires_at: None,
             key,
             value,
             id,

@@ -32,11 +32,13 @@ impl StoreHandler {
 
     /// Decodes incoming updates in the same way.
     fn update_requests(&self, updates: Vec<wire::Update>) -> thrift::Result<Vec<WriteRequest>> {
+        let expiries: Vec<_> = updates.iter().map(|update| update.expires_at).collect();
         let decoded: Result<(Vec<_>, Vec<_>), _> = updates.into_iter().map(from_update).collect();
         let (writes, updates) = decoded.map_err(invalid)?;
         let mut requests = self.requests(writes)?;
-        for (request, update) in requests.iter_mut().zip(updates) {
+        for ((request, update), expires_at) in requests.iter_mut().zip(updates).zip(expiries) {
             request.update = update;
+            request.expires_at = expires_at.filter(|time| *time > 0);
         }
         Ok(requests)
     }

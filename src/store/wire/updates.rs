@@ -5,9 +5,12 @@ use crate::diststore::{self as wire, UpdateKind};
 use crate::store::request::WriteRequest;
 use crate::store::updates::Update;
 
-/// Returns true if the requests must be sent as updates. As plain writes, they would overwrite or delete values.
+/// Returns true if the requests must be sent as updates. As plain writes, they would overwrite or delete values,
+/// or lose their exact expiry.
 pub fn has_updates(requests: &[WriteRequest]) -> bool {
-    requests.iter().any(|request| request.update.is_some())
+    requests
+        .iter()
+        .any(|request| request.update.is_some() || request.expires_at.is_some())
 }
 
 /// Wraps the encoded `writes` of `requests` in updates.
@@ -19,7 +22,10 @@ pub fn to_updates(requests: &[WriteRequest], writes: Vec<wire::Write>) -> Vec<wi
             Some(Update::Touch) => UpdateKind::TOUCH,
             Some(Update::KeepTtl) => UpdateKind::KEEP_TTL,
         };
-        wire::Update::new(kind, write, request.amount())
+        wire::Update {
+            expires_at: request.expires_at,
+            ..wire::Update::new(kind, write, request.amount())
+        }
     };
     requests.iter().zip(writes).map(wrap).collect()
 }

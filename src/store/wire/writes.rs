@@ -68,6 +68,7 @@ pub fn to_requests(
         let value = write.value.map(|value| Value::of(&key, &value));
         Ok(WriteRequest {
             expires: ttl.and_then(in_millis),
+            expires_at: None,
             value,
             update: None,
             may_restart: false,

@@ -255,7 +255,11 @@ impl Writer {
                 }
                 continue;
             }
-            let attempt = request.attempt(SentTo::Primary(primary.clone()));
+            let mut attempt = request.attempt(SentTo::Primary(primary.clone()));
+            // An exact expiry travels in an update. An older primary gets only the time to live.
+            if attempt.expires_at.is_some() && !routing.supports(primary, Feature::Updates) {
+                attempt.expires_at = None;
+            }
             let writer = self.clone();
             let on_reply: OnReply<WriteReply> = Box::new(move |reply| {
                 // Without a reply, the write may already have run. Retrying is still safe, because the

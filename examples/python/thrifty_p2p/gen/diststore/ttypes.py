@@ -252,6 +252,7 @@ class Update(TBase):
      - kind
      - request
      - amount: The number that an INCREMENT adds, which may be negative.
+     - expires_at: Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it.
 
     """
 
@@ -259,13 +260,15 @@ class Update(TBase):
         'kind',
         'request',
         'amount',
+        'expires_at',
     )
 
 
-    def __init__(self, kind=None, request=None, amount=None,):
+    def __init__(self, kind=None, request=None, amount=None, expires_at=None,):
         self.kind = kind
         self.request = request
         self.amount = amount
+        self.expires_at = expires_at
 
 
 class WriteResult(TBase):
@@ -1496,6 +1499,7 @@ Update.thrift_spec = (
     (1, TType.I32, 'kind', None, None, ),  # 1
     (2, TType.STRUCT, 'request', [Write, None], None, ),  # 2
     (3, TType.I64, 'amount', None, None, ),  # 3
+    (4, TType.I64, 'expires_at', None, None, ),  # 4
 )
 all_structs.append(WriteResult)
 WriteResult.thrift_spec = (
