@@ -15,6 +15,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
 use log::{info, warn};
 
@@ -96,6 +97,8 @@ pub struct Endpoint {
     server: Mutex<Option<Server>>,
     /// The HTTP server. `None` if HTTP is disabled or the server has been started.
     http_server: Mutex<Option<Server>>,
+    /// The server of the Redis port, if the node has one. It is here so that its counters reach the metrics.
+    pub(crate) redis_server: OnceLock<ServerHandle>,
 }
 
 impl Endpoint {
@@ -134,6 +137,7 @@ impl Endpoint {
             server_handle: server.handle(),
             server: Mutex::new(Some(server)),
             http_server: Mutex::new(bind_http(options)?),
+            redis_server: OnceLock::new(),
         })
     }
 

@@ -17,6 +17,7 @@
 //! | Use a store or share work from Python | [`python`] |
 //! | Build a rate limiter, sessions, live configuration or leader election | [`recipes`] |
 //! | Let one process at a time do something | [`locks`] |
+//! | Use a store from any Redis client | [`redis`] |
 //! | Use a store from Rust and other languages | [`clients`] |
 //! | Run your own Thrift service as a cluster | [`services`] |
 //! | Learn what reads and writes guarantee, including conditional writes, counters and expiry | [`consistency`] |
@@ -50,5 +51,5 @@ macro_rules! pages {
 pages! {
     all start programs joining operations upgrades tls status monitoring backup import durability clients services
     consistency failures health clocks splits zones limits performance contributing original architecture
-    python work simulator glossary recipes locks watches
+    python work simulator glossary recipes locks watches redis
 }

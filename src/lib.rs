@@ -74,6 +74,8 @@ pub mod plural;
 #[doc(hidden)]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod programs;
+#[doc(hidden)]
+pub mod redis;
 pub mod refusal;
 pub mod rendezvous;
 #[doc(hidden)]

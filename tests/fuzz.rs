@@ -60,7 +60,7 @@ fn no_input_makes_a_decoder_panic_hang_or_exceed_its_memory() {
 #[test]
 fn the_corpus_has_every_message_of_the_interface() {
     let _process = lock_process();
-    for name in ["requests", "replies", "addresses", "lines"] {
+    for name in ["requests", "replies", "addresses", "lines", "redis"] {
         let existing = corpus(name);
         let missing: Vec<_> = seeds(name)
             .into_iter()

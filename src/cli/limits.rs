@@ -82,6 +82,13 @@ impl LimitOptions {
     }
 }
 
+/// Makes room for a second port with the same limits. If the file descriptors do not suffice for both ports, each
+/// gets half, so that the clients of one port cannot lock the other nodes out.
+pub(super) fn fit_two_ports(limits: &mut ServerLimits) {
+    let available = available_connections(2 * limits.max_connections as u64);
+    limits.max_connections = (available as usize / 2).max(1);
+}
+
 /// Returns how many of the `wanted` connections the process has enough file descriptors for.
 fn available_connections(wanted: u64) -> u64 {
     let raised = raise_descriptors(descriptors_for(wanted))

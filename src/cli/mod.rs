@@ -9,6 +9,7 @@ mod exit;
 mod limits;
 mod log;
 mod options;
+mod redis;
 mod signals;
 mod streams;
 mod watch;
@@ -39,6 +40,7 @@ pub(crate) use exit::{cancel_timeout, end_with_reader, say_if_interrupted};
 pub use limits::LimitOptions;
 pub(crate) use options::network_name;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
+pub(crate) use redis::RedisOptions;
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
 };

@@ -117,7 +117,7 @@ pub struct NodeOptions {
     /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
     /// (for Prometheus), /livez, /readyz and /status.json. All paths are read-only. Without TLS, anyone who
     /// can connect can read these pages.
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = http_address)]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     http: Option<SocketAddr>,
 
     /// Give this node a tag that all members can see (can be repeated)
@@ -346,8 +346,8 @@ fn refuse_bare_ports(peers: &[Location]) -> Result<(), Error> {
     }
 }
 
-/// Parses the value of `--http`, which is either `ADDRESS:PORT` or just a port.
-fn http_address(text: &str) -> Result<SocketAddr, String> {
+/// Parses the value of `--http` or `--redis`, which is either `ADDRESS:PORT` or just a port.
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let alone = text
         .parse()
         .map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());

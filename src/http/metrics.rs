@@ -10,6 +10,7 @@ use super::Source;
 use crate::membership::Status;
 use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
+use crate::rpc::server::ServerHandle;
 use crate::rpc::stats::close_counts;
 use crate::rpc::tls::identity::TlsStatus;
 
@@ -63,6 +64,10 @@ connections_closed counter Number of connections that this node has closed, by r
 failed_accepts counter Number of failed attempts to accept a connection
 failed_calls counter Number of calls that ended with an exception, by method
 call_duration_seconds histogram Time from receiving the first byte of a call to sending the last byte of its reply
+redis_connections gauge Number of open connections to this node's Redis port
+redis_connections_closed counter Number of connections to the Redis port that this node has closed, by reason
+redis_failed_commands counter Number of Redis commands that got an error reply, by command
+redis_command_duration_seconds histogram Time from receiving a Redis command to sending its reply
 members gauge Number of cluster members in each state, as seen by this node
 members_out_of_reach gauge Number of members that appear down but may be running behind a network partition
 members_out_of_service gauge Number of members that are out of service because their peers cannot use them
@@ -179,24 +184,39 @@ impl Metrics {
         self.add("failed_accepts", known(stats.failed_accepts));
     }
 
-    /// Adds the number of failed calls and the histogram of call durations for each method.
-    fn add_methods(&mut self, node: &Node) {
-        let methods = node.endpoint().server().methods();
+    fn add_redis(&mut self, server: &ServerHandle) {
+        let stats = server.stats();
+        self.add("redis_connections", stats.open.unwrap_or(0));
+        let closed = close_counts(&stats).map(|(reason, count)| (reason, count.unwrap_or(0)));
+        self.add_all("redis_connections_closed", "reason", closed);
+        let names = ["redis_failed_commands", "redis_command_duration_seconds"];
+        self.add_methods(server, "command", names);
+    }
+
+    /// Adds the number of failed calls and the histogram of call durations for each method of a server, under
+    /// the given names. `label` is the label for the method's name.
+    fn add_methods(
+        &mut self,
+        server: &ServerHandle,
+        label: &str,
+        [failures, durations]: [&str; 2],
+    ) {
+        let methods = server.methods();
         let failed = |times: &Times| times.failed.load(Relaxed);
         let failed = methods.iter().map(|(name, times)| (&**name, failed(times)));
-        self.add_all("failed_calls", "method", failed);
-        self.describe("call_duration_seconds");
+        self.add_all(failures, label, failed);
+        self.describe(durations);
         for (name, times) in &methods {
-            let (method, mut count) = (("method", &**name), 0);
+            let (method, mut count) = ((label, &**name), 0);
             let bounds = BOUNDS.map(|bound| format!("{bound:?}")).into_iter();
             for (bound, bucket) in bounds.chain(["+Inf".into()]).zip(&times.buckets) {
                 count += bucket.load(Relaxed);
                 let labels = [method, ("le", &bound)];
-                self.add_line("call_duration_seconds_bucket", &labels, count);
+                self.add_line(&format!("{durations}_bucket"), &labels, count);
             }
             let seconds = times.nanos.load(Relaxed) as f64 / 1e9;
-            self.add_line("call_duration_seconds_sum", &[method], seconds);
-            self.add_line("call_duration_seconds_count", &[method], count);
+            self.add_line(&format!("{durations}_sum"), &[method], seconds);
+            self.add_line(&format!("{durations}_count"), &[method], count);
         }
     }
 
@@ -256,7 +276,11 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
     metrics.add_all("build_info", "version", version);
     metrics.add_server(node);
-    metrics.add_methods(node);
+    let names = ["failed_calls", "call_duration_seconds"];
+    metrics.add_methods(node.endpoint().server(), "method", names);
+    if let Some(server) = node.endpoint().redis_server.get() {
+        metrics.add_redis(server);
+    }
     metrics.add_membership(node);
     metrics.add_health(node);
     if let Some(tls) = node.tls_status() {

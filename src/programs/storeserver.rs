@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::cli::{self, NodeOptions};
+use crate::cli::{self, NodeOptions, RedisOptions};
 use crate::diststore::StoreSyncProcessor;
 use crate::error::Error;
 use crate::handler::serve;
@@ -104,6 +104,9 @@ struct Options {
 
     #[command(flatten)]
     node: NodeOptions,
+
+    #[command(flatten, next_help_heading = "Redis protocol")]
+    redis: RedisOptions,
 }
 
 /// Runs the command and returns its exit status.
@@ -131,6 +134,7 @@ fn run(
 ) -> Result<(), Error> {
     cli::end_while_starting();
     let mut bind = options.node.bind_options(PORTS)?;
+    let redis = options.redis.bind(&mut bind)?;
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
         _ => SyncMode::Always,
@@ -186,6 +190,10 @@ fn run(
         handler.find_members(&peers)?;
         peers = vec![node.location().clone()];
     }
-    serve(handler.clone(), StoreSyncProcessor::new, &peers)?;
+    let serve = || serve(handler.clone(), StoreSyncProcessor::new, &peers);
+    match redis {
+        Some(redis) => redis.serve_during(handler.clone(), serve)?,
+        None => serve()?,
+    }
     handler.failure().map_or(Ok(()), Err)
 }

@@ -62,7 +62,7 @@ impl ServerLimits {
     }
 
     /// How long a single read of a socket may block.
-    pub(super) fn read_timeout(&self) -> Duration {
+    pub(crate) fn read_timeout(&self) -> Duration {
         self.message_timeout
             .min(self.idle_timeout)
             .min(self.first_call_timeout)

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
@@ -87,6 +88,11 @@ impl MethodTimes {
         BTreeMap::clone(&self.methods.load())
     }
 
+    /// Returns the counters of a method that the server is known to have.
+    pub fn of(&self, method: &str) -> Arc<Times> {
+        self.find(method.as_bytes(), true)
+    }
+
     fn find(&self, method: &[u8], is_known: bool) -> Arc<Times> {
         let methods = self.methods.load();
         let name = std::str::from_utf8(method).unwrap_or(OTHER);
@@ -142,18 +148,29 @@ impl Recorder<'_> {
     }
 }
 
-impl CallTime {
-    /// Records the end of the call. `is_failed` is true if the call failed with an exception.
-    pub fn stop(&self, is_failed: bool) {
-        let time = self.began.elapsed();
+impl Times {
+    /// Records `calls` calls that each took `time`, of which `failed` have failed.
+    pub(crate) fn record(&self, time: Duration, calls: u64, failed: u64) {
         let seconds = time.as_secs_f64();
         let bucket = BOUNDS.partition_point(|bound| *bound < seconds);
-        self.times.buckets[bucket].fetch_add(1, Relaxed);
-        let nanos = time.as_nanos() as u64;
-        self.times.nanos.fetch_add(nanos, Relaxed);
-        if is_failed {
-            self.times.failed.fetch_add(1, Relaxed);
+        self.buckets[bucket].fetch_add(calls, Relaxed);
+        let nanos = (time.as_nanos() as u64).saturating_mul(calls);
+        self.nanos.fetch_add(nanos, Relaxed);
+        if failed > 0 {
+            self.failed.fetch_add(failed, Relaxed);
         }
+    }
+}
+
+impl CallTime {
+    /// Creates the timer of a call that `began` then, and is counted in `times`.
+    pub fn new(times: Arc<Times>, began: Instant) -> CallTime {
+        CallTime { times, began }
+    }
+
+    /// Records the end of the call. `is_failed` is true if the call failed with an exception.
+    pub fn stop(&self, is_failed: bool) {
+        self.times.record(self.began.elapsed(), 1, is_failed.into());
     }
 }
 

@@ -22,6 +22,7 @@
 pub mod batcher;
 pub mod dialer;
 pub mod dispatch;
+pub(crate) mod duplex;
 #[doc(hidden)]
 pub mod fanout;
 pub mod limits;

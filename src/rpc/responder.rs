@@ -18,7 +18,7 @@ use crate::sys::{Condvar, Mutex, send_now, thread};
 
 /// Tracks the call on a connection whose reply another thread will send. There is at most one such call
 /// at a time. Dropping this value blocks until the reply has been sent.
-pub(super) struct DeferredReplies(Arc<Deferred>);
+pub(crate) struct DeferredReplies(Arc<Deferred>);
 
 struct Deferred {
     stream: Stream,

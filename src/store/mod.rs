@@ -24,7 +24,7 @@
 //! |---|---|
 //! | `released_paths` | Keeps the released paths of renamed modules and types working. |
 //! | `handler` | Decodes Thrift calls, and reports this node's metrics and health. |
-//! | `threads` | Runs the loops of the store's background threads. |
+//! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
 //! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
 //! | `reading`, `moving`, `restart` | Serve reads and listings, transfer keys between nodes, and restart from disk. |
@@ -44,6 +44,7 @@
 //! | `types` | Defines timeouts and type aliases. |
 //! | `placement`, `versions`, `limits` | Define the replicas of a key, entries with their versions, and size limits. |
 
+pub(crate) mod access;
 mod cluster;
 #[doc(hidden)]
 pub mod consensus;

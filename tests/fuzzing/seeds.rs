@@ -32,8 +32,21 @@ pub fn seeds(corpus: &str) -> Vec<Seed> {
         "requests" => requests(),
         "replies" => replies(),
         "lines" => lines(),
+        "redis" => redis(),
         _ => addresses(),
     }
+}
+
+fn redis() -> Vec<Seed> {
+    let seeds = [
+        (
+            "array",
+            "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$10\r\nsome value\r\n",
+        ),
+        ("pipeline", "*1\r\n$4\r\nPING\r\n*0\r\nGET key\r\n*-1\r\n"),
+        ("quotes", "SET \"a \\x41\\n\" 'it\\'s'\n"),
+    ];
+    seeds.map(|(name, text)| (name.into(), text.into())).into()
 }
 
 fn location(port: i16) -> Location {

@@ -3,6 +3,7 @@
 use thrifty_p2p::bulk::tsv::{BadLine, decode, encode, read_line};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator;
+use thrifty_p2p::redis::request::{Parser, ProtocolError};
 
 use super::decoder::{Coverage, Decoder};
 use super::nodes::{base, joiner, locator, locator_connections, store, store_connections};
@@ -17,7 +18,7 @@ pub struct Target {
     pub weight: usize,
 }
 
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 11] = [
     Target {
         name: "locator.Base",
         corpus: "requests",
@@ -58,6 +59,12 @@ pub const TARGETS: [Target; 10] = [
         name: "lines of a dump",
         corpus: "lines",
         start: lines,
+        weight: 4,
+    },
+    Target {
+        name: "Redis requests",
+        corpus: "redis",
+        start: redis_requests,
         weight: 4,
     },
     Target {
@@ -154,5 +161,45 @@ fn kind_of(bad: &BadLine) -> i32 {
         BadLine::LongKey(_) => 6,
         BadLine::LongValue(_) => 7,
         BadLine::ByteOrderMark => 8,
+    }
+}
+
+/// What a client sends to the Redis port.
+struct RedisRequests;
+
+fn redis_requests() -> Box<dyn Decoder> {
+    Box::new(RedisRequests)
+}
+
+impl Decoder for RedisRequests {
+    fn decode(&mut self, input: &[u8]) -> Coverage {
+        let whole = parse_redis(input, input.len());
+        let in_pieces = parse_redis(input, 1 + input.len() / 1000);
+        assert!(whole == in_pieces, "the pieces of a request do not matter");
+        let (requests, error) = whole;
+        let message = error.map(|error| error.to_string()).unwrap_or_default();
+        Coverage {
+            method: requests.len().min(8),
+            end: message.len() as i32,
+            depth: requests.iter().map(Vec::len).max().unwrap_or(0).min(64),
+        }
+    }
+}
+
+/// Parses requests that arrive in pieces of `piece` bytes. Returns their arguments, and the first error.
+fn parse_redis(input: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
+    let (mut input, mut parser, mut requests) = (input.to_vec(), Parser::default(), Vec::new());
+    let (mut start, mut arrived) = (0, 0);
+    loop {
+        match parser.parse(&mut input[start..arrived], 1 << 20) {
+            Ok(Some(length)) => {
+                let request = &input[start..start + length];
+                let arguments = parser.arguments().iter();
+                requests.push(arguments.map(|at| request[at.clone()].to_vec()).collect());
+                start += length;
+            }
+            Ok(None) if arrived < input.len() => arrived = input.len().min(arrived + piece),
+            ended => return (requests, ended.err()),
+        }
     }
 }

@@ -19,7 +19,7 @@ from typing import NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
-FOLDERS = ["src/store", "src/client", "src/node", "src/rpc", "src/bulk", "src/membership", "src/sys"]
+FOLDERS = [f"src/{name}" for name in ["store", "client", "node", "rpc", "bulk", "membership", "sys", "redis"]]
 
 SWITCH = """
 fn is_left_out(step: &str) -> bool {

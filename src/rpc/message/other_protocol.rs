@@ -19,6 +19,8 @@ const BINARY: &[u8] = &[0x80, 1];
 const COMPACT: &[u8] = &[0x82];
 
 const HTTP: &str = "expected Thrift, but got HTTP";
+const REDIS: &str =
+    "expected Thrift, but got the Redis protocol; connect to the port of `storeserver --redis`";
 const FRAMED: &str = "expected Thrift's buffered transport, but got the framed transport";
 const COMPACT_FRAMED: &str = "expected Thrift's binary protocol and buffered transport, but got the compact protocol and \
  framed transport";
@@ -45,6 +47,7 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
     match head {
         [0x15 | 0x16, 0x03, ..] => Some(UNEXPECTED_TLS),
         b"GET " | b"POST" | b"HEAD" | b"PUT " | b"OPTI" => Some(HTTP),
+        [b'*', b'1'..=b'9', b'\r', b'\n'] => Some(REDIS),
         [0x82, ..] => Some(COMPACT_BUFFERED),
         b"[1,\"" => Some(JSON),
         // The first four bytes are a strict header, the length of a frame, or the length of the method
@@ -69,6 +72,7 @@ pub fn answer(bytes: &[u8]) -> Option<Vec<u8>> {
             let answer = format!("{head}\r\nContent-Length: {length}\r\n\r\n{name}\n");
             return Some(answer.into_bytes());
         }
+        REDIS => return Some(format!("-ERR {name}\r\n").into_bytes()),
         FRAMED => put_exception(
             &mut TBinaryInputProtocol::new(&bytes[4..], true),
             name,

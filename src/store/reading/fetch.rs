@@ -17,7 +17,7 @@ use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
 use crate::store::types::call_deadline;
-use crate::store::versions::Entry;
+use crate::store::versions::{Entry, Value};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::{Instant, thread};
 
@@ -94,6 +94,22 @@ impl Fetcher {
         Some(held.entry)
     }
 
+    /// Like [`lasting_entry`](Fetcher::lasting_entry), but for a caller that wants only the value. It therefore
+    /// also answers for a value that expires later, and for a missing key.
+    pub fn value_at_hand(&self, key: Key<'_>) -> Option<Option<Value>> {
+        let entry = match self.storage.table.look_up(key) {
+            Some(held) if !held.is_finished => return None,
+            held => held.map(|held| held.entry),
+        };
+        // The route is checked last, for the same reason as in `lasting_entry`.
+        let still_answers = || self.view.read_route(key) == ReadRoute::Local;
+        if !self.is_final_answer(entry.as_ref()) || !still_answers() {
+            return None;
+        }
+        log_found(key.bytes, entry.as_ref());
+        Some(entry.and_then(|entry| entry.value))
+    }
+
     /// Forwards a read to another replica. `route` consists of the id of the read placement and the replica.
     /// `on_done` gets the result and may be called on any thread. Blocks for at most one call.
     pub fn start_fetch(
@@ -140,7 +156,7 @@ impl Fetcher {
     }
 
     /// Returns the latest committed entries of these keys, after their expired values have been deleted.
-    fn read_for_client(
+    pub fn read_for_client(
         &self,
         keys: &[Key<'_>],
         deadline: Instant,

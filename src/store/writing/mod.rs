@@ -23,4 +23,4 @@ pub(crate) mod forwarder;
 pub(super) mod oneway_puts;
 pub(super) mod primary;
 pub mod primary_clocks;
-pub(super) mod writer;
+pub(crate) mod writer;

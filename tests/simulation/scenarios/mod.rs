@@ -26,6 +26,7 @@ mod original;
 mod pages;
 mod races;
 mod random;
+mod redis;
 mod refusals;
 mod relays;
 mod replays;

@@ -1,0 +1,120 @@
+"""Starts store nodes and Redis servers on loopback for a measurement, and kills them afterwards."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass
+class Server:
+    process: subprocess.Popen[bytes]
+    port: int
+    thrift: str = ""
+
+
+class Connection:
+    """A Redis connection for commands without spaces in their arguments. It never retries."""
+
+    def __init__(self, port: int) -> None:
+        self.file = socket.create_connection(("127.0.0.1", port), timeout=30).makefile("rwb")
+
+    def call(self, command: str) -> str | None:
+        return self.pipeline([command])[0]
+
+    def pipeline(self, commands: list[str]) -> list[str | None]:
+        self.send(commands)
+        return [self.receive() for _ in commands]
+
+    def send(self, commands: list[str]) -> None:
+        self.file.write("".join(f"{command}\r\n" for command in commands).encode())
+        self.file.flush()
+
+    def receive(self) -> str | None:
+        line = self.file.readline().decode()
+        if not line.endswith("\r\n"):
+            raise ConnectionError("the server has closed the connection")
+        if line.startswith("$"):
+            length = int(line[1:])
+            return None if length < 0 else self.file.read(length + 2)[:-2].decode()
+        return line.strip()
+
+
+def parser(description: str | None) -> argparse.ArgumentParser:
+    options = argparse.ArgumentParser(description=description)
+    release = Path(__file__).resolve().parents[2] / "target/release"
+    options.add_argument("--commands", type=Path, default=release, help="the directory of storeserver")
+    return options
+
+
+def tool(name: str) -> str:
+    """Returns Valkey's tool of this name, or else the one of Redis."""
+    found = shutil.which(f"valkey-{name}") or shutil.which(f"redis-{name}")
+    if found is None:
+        raise SystemExit(f"neither valkey-{name} nor redis-{name} is installed")
+    return found
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except OSError:
+            pass
+        time.sleep(0.05)
+    raise SystemExit(f"gave up waiting until {what}")
+
+
+def spawn(stack: ExitStack, command: list[str]) -> subprocess.Popen[bytes]:
+    directory = stack.enter_context(tempfile.TemporaryDirectory())
+    process = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    stack.callback(process.wait)
+    stack.callback(process.kill)
+    return process
+
+
+def start_store(stack: ExitStack, commands: Path, size: int) -> list[Server]:
+    nodes: list[Server] = []
+    for _ in range(size):
+        port, thrift = free_port(), free_port()
+        join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
+        options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join]
+        process = spawn(stack, [str(commands.resolve() / "storeserver"), *options])
+        nodes.append(Server(process, port, f"127.0.0.1:{thrift}"))
+        wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
+    return nodes
+
+
+def is_settled(node: Server, size: int) -> bool:
+    # A node counts its keys only while no rebalance is running.
+    return Connection(node.port).pipeline(["WAIT 0 0", "DBSIZE"]) == [f":{size - 1}", ":0"]
+
+
+def start_redis(stack: ExitStack, size: int) -> list[Server]:
+    """Starts a primary, which comes first in the result, and its replicas."""
+    servers: list[Server] = []
+    for _ in range(size):
+        port = free_port()
+        options = ["--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+        options += ["--repl-diskless-sync-delay", "0"]
+        if servers:
+            options += ["--replicaof", "127.0.0.1", str(servers[0].port)]
+        servers.append(Server(spawn(stack, [tool("server"), *options]), port))
+    probe = ["SET ready 1", f"WAIT {size - 1} 100"]
+    wait_until("Redis is ready", lambda: Connection(servers[0].port).pipeline(probe)[1] == f":{size - 1}")
+    return servers

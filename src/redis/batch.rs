@@ -1,0 +1,389 @@
+//! Runs operations on the store. The operations of one key take effect in order, and different keys proceed
+//! together.
+//!
+//! A batch runs in rounds. In each round every key takes one step, and all steps share one read and one write
+//! of the store. A step is one of these:
+//!
+//! * A **direct write**, if the store has an operation that does the job. Consecutive plain `SET`s or increments
+//!   of a key become one write, because nobody can tell whether the states between them ever existed.
+//! * A **read**, after which the key's next operations are applied to the entry until one changes it. The new
+//!   entry is written on the condition that the key still has the entry that was read. If it does not, that
+//!   operation is tried again in the next round.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::operation::{ExpireIf, Expiry, Operation, Set, SetIf, SetReply, State, flag};
+use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
+use super::syntax::KeyOperation;
+use crate::refusal::{RefusalKind, StoreError};
+use crate::store::access::{Change, OPERATION_TIMEOUT};
+use crate::store::request::{Executed, Terms};
+use crate::store::store::Store;
+use crate::store::{Entry, Value};
+use crate::sys::{Instant, random_bits, thread};
+
+/// The most keys that are read at once. The memory limit is checked between two reads.
+const KEYS_PER_READ: usize = 128;
+
+/// The longest pause after the first conflict with another writer. It doubles with each further conflict.
+const FIRST_PAUSE: Duration = Duration::from_micros(250);
+const MAX_DOUBLINGS: u32 = 7;
+
+const CONTENDED: Reply =
+    Reply::error("TRYAGAIN other clients kept changing the key, so the command was not executed");
+const NOT_EXECUTED: Reply = Reply::error(
+    "TRYAGAIN the command was not executed, because an earlier command for its key has failed",
+);
+
+/// How the result of a direct write becomes the reply.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Acknowledgement {
+    Set(SetReply),
+    Existed,
+    Number,
+}
+
+impl Acknowledgement {
+    pub fn reply(self, result: Result<Executed, StoreError>) -> Reply {
+        let reply = result.and_then(|executed| match self {
+            Acknowledgement::Set(form) => Ok(form.of(!executed.outcome.is_unmet, None)),
+            Acknowledgement::Existed => Ok(flag(executed.outcome.existed)),
+            Acknowledgement::Number => executed.sum().map(Reply::Integer),
+        });
+        reply.unwrap_or_else(Reply::from)
+    }
+}
+
+/// Returns the write of the store that performs an operation without a read, if there is one.
+pub(super) fn direct_write(
+    store: &Store,
+    key: &[u8],
+    operation: &Operation<'_>,
+) -> Option<(Change, Acknowledgement)> {
+    let change = |value: Option<&[u8]>, terms, expires_at| Change {
+        key: key.to_vec(),
+        value: value.map(|value| Value::of(key, value)),
+        terms,
+        expires_at,
+    };
+    match *operation {
+        Operation::Delete => Some((
+            change(None, Terms::write(None), None),
+            Acknowledgement::Existed,
+        )),
+        Operation::Increment(amount) => Some((
+            change(None, Terms::increment(amount, None), None),
+            Acknowledgement::Number,
+        )),
+        Operation::Expire(date, only) if only == ExpireIf::default() && date > store.date() => {
+            let touch = change(None, Terms::touch(None, None), Some(date));
+            Some((touch, Acknowledgement::Existed))
+        }
+        Operation::Set(set) if set.reply != SetReply::OldValue => {
+            let if_version = match set.condition {
+                _ if set.value.len() > store.max_value() => return None,
+                SetIf::Always => None,
+                SetIf::Absent => Some(0),
+                SetIf::Present | SetIf::Equal(_) | SetIf::NotEqual(_) => return None,
+            };
+            let (terms, expires_at) = match set.expiry {
+                Expiry::Keep => (Terms::keep_ttl(if_version), None),
+                Expiry::Never => (Terms::write(if_version), None),
+                Expiry::At(date) if date > store.date() => (Terms::write(if_version), Some(date)),
+                Expiry::At(_) => return None,
+            };
+            let write = change(Some(set.value), terms, expires_at);
+            Some((write, Acknowledgement::Set(set.reply)))
+        }
+        _ => None,
+    }
+}
+
+/// Runs the operations, and returns their replies in the same order.
+pub(super) fn run(store: &Store, operations: &[KeyOperation<'_>]) -> Vec<Reply> {
+    let mut by_key: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
+    for (index, (key, _)) in operations.iter().enumerate() {
+        by_key.entry(key).or_default().push(index);
+    }
+    let lane = |(key, indexes): (_, _)| Lane {
+        key,
+        indexes,
+        done: 0,
+        may_merge: true,
+        conflicts: None,
+    };
+    let mut lanes: Vec<Lane<'_>> = by_key.into_iter().map(lane).collect();
+    let mut batch = Batch {
+        store,
+        operations,
+        replies: vec![NOT_EXECUTED; operations.len()],
+        reply_bytes: 0,
+        working_bytes: 0,
+    };
+    while !lanes.is_empty() {
+        batch.run_round(&mut lanes);
+        lanes.retain(|lane| !lane.waiting().is_empty());
+        pause_after_conflicts(&lanes);
+    }
+    batch.replies
+}
+
+/// The operations of one key.
+struct Lane<'a> {
+    key: &'a [u8],
+    /// The positions of the operations in the batch.
+    indexes: Vec<usize>,
+    /// How many of them have their reply.
+    done: usize,
+    /// False once a merged increment has overflowed, because some of its parts may still fit.
+    may_merge: bool,
+    /// When the next operation first lost against another writer, and how often it has lost.
+    conflicts: Option<(Instant, u32)>,
+}
+
+impl Lane<'_> {
+    fn waiting(&self) -> &[usize] {
+        &self.indexes[self.done..]
+    }
+}
+
+/// What a lane's write in the present round stands for.
+enum Step {
+    /// A direct write for this many operations.
+    Direct(usize, Acknowledgement),
+    /// The conditional write of one operation, which has this reply if the condition is met.
+    Conditional(Reply),
+}
+
+struct Batch<'a> {
+    store: &'a Store,
+    operations: &'a [KeyOperation<'a>],
+    replies: Vec<Reply>,
+    /// The size of the values that the replies of earlier rounds keep in memory.
+    reply_bytes: usize,
+    /// The same, plus the size of the values that the present round has read and computed.
+    working_bytes: usize,
+}
+
+impl Batch<'_> {
+    fn run_round(&mut self, lanes: &mut [Lane<'_>]) {
+        self.working_bytes = self.reply_bytes;
+        let (mut steps, mut changes, mut reading) = (Vec::new(), Vec::new(), Vec::new());
+        for lane in lanes {
+            match self.plan_direct_write(lane) {
+                Some((change, step)) => {
+                    changes.push(change);
+                    steps.push((lane, step));
+                }
+                None => reading.push(lane),
+            }
+        }
+        let entries = self.read(&reading);
+        let now = self.store.date();
+        for (lane, entry) in reading.into_iter().zip(entries) {
+            match entry {
+                Ok(entry) => {
+                    if let Some((change, reply)) = self.apply(lane, entry, now) {
+                        changes.push(change);
+                        steps.push((lane, Step::Conditional(reply)));
+                    }
+                }
+                Err(error) => self.abandon(lane, error),
+            }
+        }
+        for ((lane, step), result) in steps.into_iter().zip(self.store.change_all(changes)) {
+            self.finish(lane, step, result);
+        }
+    }
+
+    /// Returns the direct write for the lane's next operations, if there is one.
+    fn plan_direct_write(&self, lane: &Lane<'_>) -> Option<(Change, Step)> {
+        let mut waiting = lane
+            .waiting()
+            .iter()
+            .map(|index| &self.operations[*index].1);
+        let (mut merged, mut count) = (waiting.next()?, 1);
+        let mut sum: Operation<'_>;
+        for next in waiting {
+            match (merged, next) {
+                _ if !lane.may_merge => break,
+                (Operation::Set(earlier), Operation::Set(later))
+                    if self.is_plain(earlier) && self.is_plain(later) =>
+                {
+                    merged = next;
+                }
+                // With amounts of one sign, no number on the way overflows unless the last one does.
+                (&Operation::Increment(total), &Operation::Increment(amount))
+                    if total.signum() == amount.signum() && total.checked_add(amount).is_some() =>
+                {
+                    sum = Operation::Increment(total + amount);
+                    merged = &sum;
+                }
+                _ => break,
+            }
+            count += 1;
+        }
+        let (change, acknowledgement) = direct_write(self.store, lane.key, merged)?;
+        Some((change, Step::Direct(count, acknowledgement)))
+    }
+
+    /// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
+    fn is_plain(&self, set: &Set<'_>) -> bool {
+        set.condition == SetIf::Always
+            && set.reply == SetReply::OkOrNil
+            && set.expiry != Expiry::Keep
+            && set.value.len() <= self.store.max_value()
+    }
+
+    /// Reads the entry of each lane's key.
+    fn read(&mut self, lanes: &[&mut Lane<'_>]) -> Vec<Result<Option<Entry>, Reply>> {
+        let mut entries = Vec::with_capacity(lanes.len());
+        for some in lanes.chunks(KEYS_PER_READ) {
+            let keys: Vec<&[u8]> = some.iter().map(|lane| lane.key).collect();
+            let read = match self.working_bytes {
+                ..=MAX_WORKING_BYTES => self.store.read_some(&keys).map_err(Reply::from),
+                _ => Err(TOO_MUCH_DATA),
+            };
+            match read {
+                Ok(read) => {
+                    self.working_bytes +=
+                        read.iter().flatten().map(Entry::value_len).sum::<usize>();
+                    entries.extend(read.into_iter().map(Ok));
+                }
+                // The other keys are not tried, because each attempt could take until its timeout.
+                Err(error) => {
+                    entries.resize(lanes.len(), Err(error));
+                    break;
+                }
+            }
+        }
+        entries
+    }
+
+    /// Applies the lane's operations to `entry` until one changes it. Returns the write for that change, and the
+    /// reply that the operation gets if the write succeeds.
+    fn apply(
+        &mut self,
+        lane: &mut Lane<'_>,
+        entry: Option<Entry>,
+        now: i64,
+    ) -> Option<(Change, Reply)> {
+        let version = match &entry {
+            Some(entry) if !entry.is_tombstone() => entry.version,
+            _ => 0,
+        };
+        let mut state = State::new(entry, now, self.store.max_value());
+        let done_before = lane.done;
+        while let Some(index) = lane.waiting().first() {
+            let operation = &self.operations[*index].1;
+            // A later write is left to the next round, in which it may not need a condition.
+            if lane.done > done_before && may_write_directly(operation) {
+                return None;
+            }
+            let reply = state.apply(operation);
+            if !state.is_changed {
+                self.answer(lane, reply);
+                continue;
+            }
+            if self.working_bytes + state.computed_bytes > MAX_WORKING_BYTES {
+                self.abandon(lane, TOO_MUCH_DATA);
+                return None;
+            }
+            self.working_bytes += state.computed_bytes;
+            // The expiry is written as a date. If the value has expired since the read, the new value is then
+            // expired too, and the operation counts as having happened at the read.
+            let change = Change {
+                key: lane.key.to_vec(),
+                value: state.value.map(|value| Value::of(lane.key, &value)),
+                terms: Terms::write(Some(version)),
+                expires_at: state.expires_at,
+            };
+            return Some((change, reply));
+        }
+        None
+    }
+
+    fn finish(&mut self, lane: &mut Lane<'_>, step: Step, result: Result<Executed, StoreError>) {
+        match (step, result) {
+            (Step::Direct(2.., _), Err(e)) if e.kind() == RefusalKind::Overflow => {
+                lane.may_merge = false;
+            }
+            (step, Err(e)) => {
+                let count = match step {
+                    Step::Direct(count, _) => count,
+                    Step::Conditional(_) => 1,
+                };
+                let is_cluster_fault =
+                    e.may_have_taken_effect() || e.kind() == RefusalKind::Unavailable;
+                let reply = Reply::from(e);
+                for _ in 0..count {
+                    self.answer(lane, reply.clone());
+                }
+                // A later command could be overtaken by this write, and would probably time out as well.
+                if is_cluster_fault {
+                    self.abandon(lane, NOT_EXECUTED);
+                }
+            }
+            (Step::Direct(count, acknowledgement), result) => {
+                self.answer_merged(lane, count, acknowledgement.reply(result));
+            }
+            (Step::Conditional(_), Ok(executed)) if executed.outcome.is_unmet => {
+                let (since, count) = lane.conflicts.get_or_insert_with(|| (Instant::now(), 0));
+                *count += 1;
+                if since.elapsed() > OPERATION_TIMEOUT {
+                    self.answer(lane, CONTENDED);
+                    self.abandon(lane, NOT_EXECUTED);
+                }
+            }
+            (Step::Conditional(reply), Ok(_)) => self.answer(lane, reply),
+        }
+    }
+
+    /// Answers the `count` operations that have become one write, of which the last has the reply `last`.
+    fn answer_merged(&mut self, lane: &mut Lane<'_>, count: usize, last: Reply) {
+        let mut reply = last;
+        for index in lane.waiting()[..count].iter().rev() {
+            let previous = match (&reply, &self.operations[*index].1) {
+                (Reply::Integer(number), Operation::Increment(amount)) => {
+                    Reply::Integer(number.wrapping_sub(*amount))
+                }
+                (Reply::Error(_), _) => reply.clone(),
+                _ => OK,
+            };
+            self.replies[*index] = std::mem::replace(&mut reply, previous);
+        }
+        lane.done += count;
+    }
+
+    fn answer(&mut self, lane: &mut Lane<'_>, reply: Reply) {
+        self.reply_bytes += reply.stored_bytes();
+        self.replies[lane.indexes[lane.done]] = reply;
+        lane.done += 1;
+        lane.conflicts = None;
+    }
+
+    /// Answers all remaining operations of a lane with an error.
+    fn abandon(&mut self, lane: &mut Lane<'_>, error: Reply) {
+        while !lane.waiting().is_empty() {
+            self.answer(lane, error.clone());
+        }
+    }
+}
+
+/// Returns false if an operation can never be a direct write.
+fn may_write_directly(operation: &Operation<'_>) -> bool {
+    matches!(
+        operation,
+        Operation::Set(_) | Operation::Delete | Operation::Increment(_) | Operation::Expire(..)
+    )
+}
+
+/// Pauses for a random time if all lanes have lost against other writers, so that the writers drift apart.
+fn pause_after_conflicts(lanes: &[Lane<'_>]) {
+    let conflicts = |lane: &Lane<'_>| lane.conflicts.map_or(0, |(_, count)| count);
+    if let Some(count @ 1..) = lanes.iter().map(conflicts).min() {
+        let longest = FIRST_PAUSE * (1 << (count - 1).min(MAX_DOUBLINGS));
+        thread::sleep(longest * u32::from(random_bits() as u8) / 256);
+    }
+}

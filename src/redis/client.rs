@@ -1,0 +1,210 @@
+//! `Client`: the settings of one connection, and the commands that read and change them.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+use super::password::Password;
+use super::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
+use super::syntax::{integer, is};
+use crate::rpc::server::ServerHandle;
+use crate::store::handler::StoreHandler;
+use crate::store::updates::parse_number;
+use crate::sys::Instant;
+
+/// The version of Redis that clients are told. Some refuse to work with a version before 7.
+pub(super) const REDIS_VERSION: &str = "7.2.4";
+
+pub(super) const SERVER_NAME: &str = env!("CARGO_PKG_NAME");
+
+/// The longest name of a client or of its library, in bytes.
+const MAX_NAME: usize = 1024;
+
+/// What all connections of the port share.
+pub(super) struct Service {
+    pub store: StoreHandler,
+    pub password: Option<Password>,
+    pub port: u16,
+    pub server: ServerHandle,
+    pub started: Instant,
+    pub last_client_id: AtomicI64,
+}
+
+/// The settings of one connection.
+pub(super) struct Client<'a> {
+    pub service: &'a Service,
+    pub resp: Resp,
+    pub is_authenticated: bool,
+    id: i64,
+    peer: SocketAddr,
+    name: String,
+    library: String,
+    library_version: String,
+}
+
+impl<'a> Client<'a> {
+    pub fn new(service: &'a Service, peer: SocketAddr) -> Client<'a> {
+        Client {
+            service,
+            resp: Resp::Two,
+            is_authenticated: service.password.is_none(),
+            id: service.last_client_id.fetch_add(1, Relaxed) + 1,
+            peer,
+            name: String::new(),
+            library: String::new(),
+            library_version: String::new(),
+        }
+    }
+
+    pub fn reset(&mut self) {
+        self.resp = Resp::Two;
+        self.is_authenticated = self.service.password.is_none();
+        self.name.clear();
+    }
+
+    fn log_in(&mut self, user: &[u8], given: &[u8]) -> Outcome {
+        let password = self.service.password.as_ref();
+        if password.is_some_and(|password| !password.matches(given)) || user != b"default" {
+            return Err(Reply::error(
+                "WRONGPASS invalid username-password pair or user is disabled.",
+            ));
+        }
+        self.is_authenticated = true;
+        Ok(OK)
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "id={} addr={} name={} db=0 user=default resp={} lib-name={} lib-ver={}\n",
+            self.id, self.peer, self.name, self.resp as u8, self.library, self.library_version
+        )
+    }
+}
+
+pub(super) fn hello(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+    let resp = match arguments.first().map(|version| parse_number(version)) {
+        None => client.resp,
+        Some(Some(2)) => Resp::Two,
+        Some(Some(3)) => Resp::Three,
+        Some(Some(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
+        Some(None) => {
+            let text = "ERR Protocol version is not an integer or out of range";
+            return Err(Reply::error(text));
+        }
+    };
+    let (mut options, mut login, mut name) = (arguments.get(1..).unwrap_or_default(), None, None);
+    loop {
+        options = match options {
+            [] => break,
+            [option, user, password, rest @ ..] if is(option, "auth") => {
+                login = Some((user, password));
+                rest
+            }
+            [option, given, rest @ ..] if is(option, "setname") => {
+                name = Some(checked_name(given, "Client names")?);
+                rest
+            }
+            [option, ..] => {
+                let message = format!("Syntax error in HELLO option '{}'", quoted(option));
+                return Err(Reply::failure(message));
+            }
+        };
+    }
+    if let Some((user, password)) = login {
+        client.log_in(user, password)?;
+    }
+    if !client.is_authenticated {
+        return Err(Reply::error(
+            "NOAUTH HELLO needs the password: send AUTH first, or use HELLO <proto> AUTH default <password>",
+        ));
+    }
+    client.resp = resp;
+    if let Some(name) = name {
+        client.name = name;
+    }
+    Ok(Reply::Map(vec![
+        ("server", Reply::string(SERVER_NAME)),
+        ("version", Reply::string(REDIS_VERSION)),
+        ("proto", Reply::Integer(resp as i64)),
+        ("id", Reply::Integer(client.id)),
+        ("mode", Reply::string("standalone")),
+        ("role", Reply::string("master")),
+        ("modules", Reply::Array(Vec::new())),
+    ]))
+}
+
+pub(super) fn auth(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+    match arguments {
+        // Clients recognize this error by its text.
+        [_] if client.service.password.is_none() => Err(Reply::error(
+            "ERR AUTH <password> called without any password configured for the default user.",
+        )),
+        [password] => client.log_in(b"default", password),
+        [user, password] => client.log_in(user, password),
+        _ => Err(SYNTAX_ERROR),
+    }
+}
+
+pub(super) fn ping(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+    match arguments {
+        [] => Ok(Reply::Status("PONG")),
+        [message] => Ok(Reply::Bytes(message.to_vec())),
+        _ => Err(Reply::wrong_arity("ping")),
+    }
+}
+
+pub(super) fn select(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+    match integer(arguments[0])? {
+        0 => Ok(OK),
+        _ => Err(Reply::error(
+            "ERR DB index is out of range: there is only database 0; use a prefix for the keys instead",
+        )),
+    }
+}
+
+pub(super) fn client(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+    let subcommand = quoted(arguments[0]).to_ascii_lowercase();
+    match (subcommand.as_str(), &arguments[1..]) {
+        ("id", []) => return Ok(Reply::Integer(client.id)),
+        ("info", []) => return Ok(Reply::Text(client.describe())),
+        ("getname", []) if client.name.is_empty() => return Ok(Reply::Nil),
+        ("getname", []) => return Ok(Reply::string(&client.name)),
+        ("setname", [name]) => client.name = checked_name(name, "Client names")?,
+        ("setinfo", [field, name]) if is(field, "lib-name") => {
+            client.library = checked_name(name, "lib-name")?;
+        }
+        ("setinfo", [field, version]) if is(field, "lib-ver") => {
+            client.library_version = checked_name(version, "lib-ver")?;
+        }
+        ("setinfo", [field, _]) => {
+            let field = quoted(field);
+            return Err(Reply::failure(format!("Unrecognized option '{field}'")));
+        }
+        ("id" | "info" | "getname" | "setname" | "setinfo", _) => {
+            return Err(Reply::wrong_arity(&format!("client|{subcommand}")));
+        }
+        _ => {
+            let supported = "CLIENT ID, INFO, GETNAME, SETNAME and SETINFO";
+            return Err(unknown_subcommand(arguments[0], supported));
+        }
+    }
+    Ok(OK)
+}
+
+pub(super) fn unknown_subcommand(given: &[u8], supported: &str) -> Reply {
+    let given = quoted(given);
+    Reply::failure(format!(
+        "unknown subcommand '{given}'. This server supports only {supported}."
+    ))
+}
+
+fn checked_name(name: &[u8], what: &str) -> Result<String, Reply> {
+    if name.len() > MAX_NAME {
+        let message = format!("{what} cannot have more than {MAX_NAME} bytes.");
+        return Err(Reply::failure(message));
+    }
+    if !name.iter().all(u8::is_ascii_graphic) {
+        let message = format!("{what} cannot contain spaces, newlines or special characters.");
+        return Err(Reply::failure(message));
+    }
+    Ok(String::from_utf8_lossy(name).into_owned())
+}

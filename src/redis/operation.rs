@@ -1,0 +1,352 @@
+//! `Operation`: what a command does to one key, as a pure function from the key's entry to a new entry and a
+//! reply.
+
+use std::ops::Range;
+
+use super::float::Float;
+use super::reply::{
+    MAX_WORKING_BYTES, NOT_AN_INTEGER, OK, OVERFLOW, Outcome, Reply, TOO_MUCH_DATA,
+};
+use crate::store::updates::parse_number;
+use crate::store::{Entry, Value};
+
+pub(super) const NOT_A_FLOAT: Reply = Reply::error("ERR value is not a valid float");
+
+/// What a command does to one key. All times are dates in milliseconds since 1970.
+#[derive(Debug, Clone)]
+pub(super) enum Operation<'a> {
+    Get,
+    Exists,
+    Type,
+    Length,
+    GetRange(i64, i64),
+    GetBit(usize),
+    /// Reports the expiry in this form.
+    Expiry(TimeForm),
+    Set(Set<'a>),
+    Delete,
+    GetDelete,
+    DeleteIfEqual(&'a [u8]),
+    /// Returns the value, and gives it this expiry.
+    GetExpiring(Expiry),
+    Append(&'a [u8]),
+    SetRange(usize, &'a [u8]),
+    SetBit(usize, bool),
+    Increment(i64),
+    IncrementFloat(Float),
+    Expire(i64, ExpireIf),
+    Persist,
+    /// Applies all operations as one, if the key still has the watched version.
+    Transaction(Vec<Operation<'a>>, Option<i64>),
+}
+
+/// `SET` and its relatives.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Set<'a> {
+    pub value: &'a [u8],
+    pub condition: SetIf<'a>,
+    pub expiry: Expiry,
+    pub reply: SetReply,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SetIf<'a> {
+    Always,
+    Absent,
+    Present,
+    Equal(&'a [u8]),
+    NotEqual(&'a [u8]),
+}
+
+/// The form of the reply to a [`Set`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SetReply {
+    OkOrNil,
+    OneOrZero,
+    OldValue,
+}
+
+/// The expiry that a write leaves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Keep,
+    Never,
+    At(i64),
+}
+
+/// The options `NX`, `XX`, `GT` and `LT` of `EXPIRE`. All that are set must hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct ExpireIf {
+    pub is_lasting: bool,
+    pub is_expiring: bool,
+    pub is_later: bool,
+    pub is_earlier: bool,
+}
+
+/// The ways in which commands express an expiry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeForm {
+    Seconds,
+    Millis,
+    UnixSeconds,
+    UnixMillis,
+}
+
+impl TimeForm {
+    /// Returns the milliseconds in one unit, and the date from which the units count.
+    pub fn scale(self, now: i64) -> (i64, i64) {
+        match self {
+            TimeForm::Seconds => (1000, now),
+            TimeForm::Millis => (1, now),
+            TimeForm::UnixSeconds => (1000, 0),
+            TimeForm::UnixMillis => (1, 0),
+        }
+    }
+}
+
+impl SetReply {
+    /// Returns the reply to a write that was or was not made, in a key that had the value `old`.
+    pub fn of(self, is_written: bool, old: Option<Value>) -> Reply {
+        match self {
+            SetReply::OkOrNil if is_written => OK,
+            SetReply::OkOrNil => Reply::Nil,
+            SetReply::OneOrZero => flag(is_written),
+            SetReply::OldValue => Reply::value(old),
+        }
+    }
+}
+
+/// A key's entry while operations are applied to it.
+#[derive(Debug, Clone)]
+pub(super) struct State {
+    /// The value. Its own expiry is out of date, and `expires_at` replaces it.
+    pub value: Option<Value>,
+    pub expires_at: Option<i64>,
+    /// True if the entry must be written back.
+    pub is_changed: bool,
+    /// The total size of the values that the operations have computed.
+    pub computed_bytes: usize,
+    /// The version of the entry that was read, which may be a tombstone.
+    version: i64,
+    now: i64,
+    max_value: usize,
+}
+
+impl State {
+    pub fn new(entry: Option<Entry>, now: i64, max_value: usize) -> State {
+        let entry = entry.unwrap_or_default();
+        State {
+            expires_at: entry.expires_at(),
+            version: entry.version,
+            value: entry.value,
+            is_changed: false,
+            computed_bytes: 0,
+            now,
+            max_value,
+        }
+    }
+
+    /// Applies an operation and returns its reply. An operation that fails changes nothing.
+    pub fn apply(&mut self, operation: &Operation<'_>) -> Reply {
+        self.try_apply(operation).unwrap_or_else(|error| error)
+    }
+
+    fn try_apply(&mut self, operation: &Operation<'_>) -> Outcome {
+        let old = self.value.clone();
+        let (bytes, exists) = (old.as_deref().unwrap_or_default(), old.is_some());
+        Ok(match *operation {
+            Operation::Get => Reply::value(old),
+            Operation::Exists => flag(exists),
+            Operation::Type => Reply::Status(if exists { "string" } else { "none" }),
+            Operation::Length => Reply::Integer(bytes.len() as i64),
+            Operation::GetRange(first, last) => {
+                let range = range_of(bytes.len(), first, last);
+                old.map_or(Reply::string(""), |value| Reply::Stored(value, range))
+            }
+            Operation::GetBit(offset) => flag(bit_of(bytes, offset)),
+            Operation::Expiry(form) => Reply::Integer(self.expiry_in(form)),
+            Operation::Set(set) => set.reply.of(self.set(set)?, old),
+            Operation::Delete => flag(self.delete()),
+            Operation::GetDelete => {
+                self.delete();
+                Reply::value(old)
+            }
+            Operation::DeleteIfEqual(expected) => flag(bytes == expected && self.delete()),
+            Operation::GetExpiring(expiry) => {
+                self.set_expiry(expiry);
+                Reply::value(old)
+            }
+            Operation::Append(tail) => self.overwrite(bytes, bytes.len(), tail)?,
+            Operation::SetRange(_, []) => Reply::Integer(bytes.len() as i64),
+            Operation::SetRange(offset, part) => self.overwrite(bytes, offset, part)?,
+            Operation::SetBit(offset, is_set) => {
+                let (byte, mask) = (bytes.get(offset / 8).unwrap_or(&0), 0x80 >> (offset % 8));
+                let byte = if is_set { byte | mask } else { byte & !mask };
+                self.overwrite(bytes, offset / 8, &[byte])?;
+                flag(bit_of(bytes, offset))
+            }
+            Operation::Increment(amount) => {
+                let number = parse_number(old.as_deref().unwrap_or(b"0"));
+                let sum = number.ok_or(NOT_AN_INTEGER)?.checked_add(amount);
+                let sum = sum.ok_or(OVERFLOW)?;
+                self.replace(sum.to_string().as_bytes());
+                Reply::Integer(sum)
+            }
+            Operation::IncrementFloat(amount) => {
+                let number = Float::parse(old.as_deref().unwrap_or(b"0"));
+                let sum = number.ok_or(NOT_A_FLOAT)?.plus(amount);
+                let sum = sum.ok_or(Reply::error("ERR increment would produce NaN or Infinity"))?;
+                self.replace(sum.as_bytes());
+                Reply::Bytes(sum.into())
+            }
+            Operation::Expire(date, condition) => flag(self.expire(date, condition)),
+            Operation::Persist => {
+                let had_expiry = self.expires_at.is_some();
+                self.set_expiry(Expiry::Never);
+                flag(had_expiry)
+            }
+            Operation::Transaction(ref operations, watched) => {
+                self.transact(operations, watched)?
+            }
+        })
+    }
+
+    fn transact(&mut self, operations: &[Operation<'_>], watched: Option<i64>) -> Outcome {
+        if watched.is_some_and(|version| version != self.version) {
+            return Ok(Reply::NilArray);
+        }
+        let (mut state, mut replies) = (self.clone(), Vec::with_capacity(operations.len()));
+        for operation in operations {
+            replies.push(state.apply(operation));
+            // The replies can keep every intermediate value in memory.
+            if state.computed_bytes > MAX_WORKING_BYTES {
+                return Err(TOO_MUCH_DATA);
+            }
+        }
+        *self = state;
+        Ok(Reply::Array(replies))
+    }
+
+    /// Writes the value if the condition is met, and returns whether it is.
+    fn set(&mut self, set: Set<'_>) -> Result<bool, Reply> {
+        self.check_length(set.value.len())?;
+        let old = self.value.as_deref();
+        let is_met = match set.condition {
+            SetIf::Always => true,
+            SetIf::Absent => old.is_none(),
+            SetIf::Present => old.is_some(),
+            SetIf::Equal(expected) => old == Some(expected),
+            SetIf::NotEqual(unwanted) => old != Some(unwanted),
+        };
+        if is_met {
+            self.replace(set.value);
+            self.set_expiry(set.expiry);
+        }
+        Ok(is_met)
+    }
+
+    /// Writes `part` into a copy of `old` at `offset`, fills any gap with zeros, and returns the new length.
+    fn overwrite(&mut self, old: &[u8], offset: usize, part: &[u8]) -> Outcome {
+        let end = offset.saturating_add(part.len());
+        self.check_length(end)?;
+        let mut bytes = old.to_vec();
+        bytes.resize(end.max(old.len()), 0);
+        bytes[offset..end].copy_from_slice(part);
+        self.replace(&bytes);
+        Ok(Reply::Integer(bytes.len() as i64))
+    }
+
+    fn check_length(&self, length: usize) -> Result<(), Reply> {
+        if length > self.max_value {
+            return Err(Reply::failure(format!(
+                "string exceeds maximum allowed size ({} bytes, see --max-value)",
+                self.max_value
+            )));
+        }
+        Ok(())
+    }
+
+    fn replace(&mut self, bytes: &[u8]) {
+        self.value = Some(Value::of(&[], bytes));
+        self.computed_bytes += bytes.len();
+        self.is_changed = true;
+    }
+
+    /// Deletes the value, and returns whether there was one.
+    fn delete(&mut self) -> bool {
+        let existed = self.value.take().is_some();
+        self.expires_at = None;
+        self.is_changed |= existed;
+        existed
+    }
+
+    fn expire(&mut self, date: i64, condition: ExpireIf) -> bool {
+        // For `GT` and `LT`, a value without an expiry expires later than any other.
+        let is_met = match self.expires_at {
+            _ if self.value.is_none() => false,
+            None => !condition.is_expiring && !condition.is_later,
+            Some(old) => {
+                !condition.is_lasting
+                    && (!condition.is_later || date > old)
+                    && (!condition.is_earlier || date < old)
+            }
+        };
+        if is_met {
+            self.set_expiry(Expiry::At(date));
+        }
+        is_met
+    }
+
+    /// Changes the expiry of the value, if there is a value. A date in the past deletes it.
+    fn set_expiry(&mut self, expiry: Expiry) {
+        match expiry {
+            Expiry::Keep => (),
+            Expiry::Never => self.is_changed |= self.expires_at.take().is_some(),
+            Expiry::At(date) if date <= self.now || self.value.is_none() => {
+                self.delete();
+            }
+            Expiry::At(date) => {
+                self.expires_at = Some(date);
+                self.is_changed = true;
+            }
+        }
+    }
+
+    /// Returns the expiry in the given form, -1 if there is none, and -2 if there is no value.
+    fn expiry_in(&self, form: TimeForm) -> i64 {
+        match (&self.value, self.expires_at) {
+            (None, _) => -2,
+            (Some(_), None) => -1,
+            (Some(_), Some(date)) => {
+                let (unit, origin) = form.scale(self.now);
+                date.saturating_sub(origin).max(0).saturating_add(unit / 2) / unit
+            }
+        }
+    }
+}
+
+pub(super) fn flag(is_true: bool) -> Reply {
+    Reply::Integer(is_true.into())
+}
+
+fn bit_of(bytes: &[u8], offset: usize) -> bool {
+    let byte = bytes.get(offset / 8).unwrap_or(&0);
+    byte & (0x80 >> (offset % 8)) != 0
+}
+
+/// Returns the range from `first` to `last` inclusive in a value. Negative positions count from the end.
+fn range_of(length: usize, first: i64, last: i64) -> Range<usize> {
+    if last < first && first < 0 {
+        return 0..0;
+    }
+    let length = length as i64;
+    let from_start = |position: i64| match position {
+        0.. => position,
+        _ => (position + length).max(0),
+    };
+    let (first, last) = (from_start(first), from_start(last).min(length - 1));
+    if first > last {
+        return 0..0;
+    }
+    first as usize..last as usize + 1
+}

@@ -1,0 +1,211 @@
+//! `Reply`: what a command returns, and its encoding in RESP2 and RESP3.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use crate::refusal::{RefusalKind, StoreError};
+use crate::store::Value;
+
+/// The most bytes that one batch, transaction or listing may read or compute.
+pub(super) const MAX_WORKING_BYTES: usize = 512 * 1024 * 1024;
+
+/// The most bytes of a client's argument that an error message repeats.
+const MAX_QUOTED: usize = 128;
+
+pub(super) const OK: Reply = Reply::Status("OK");
+pub(super) const SYNTAX_ERROR: Reply = Reply::error("ERR syntax error");
+pub(super) const NOT_AN_INTEGER: Reply =
+    Reply::error("ERR value is not an integer or out of range");
+pub(super) const OVERFLOW: Reply = Reply::error("ERR increment or decrement would overflow");
+pub(super) const TOO_MUCH_DATA: Reply =
+    Reply::error("ERR the request needs more than 512 MiB of memory; ask for less at a time");
+
+/// The version of the protocol, which a client chooses with `HELLO`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Resp {
+    #[default]
+    Two = 2,
+    Three = 3,
+}
+
+/// The reply to one command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Reply {
+    Status(&'static str),
+    /// An error, whose first word is its code.
+    Error(Cow<'static, str>),
+    Integer(i64),
+    Nil,
+    /// The reply to a transaction whose watched key has changed.
+    NilArray,
+    Bytes(Vec<u8>),
+    /// A part of a stored value. It shares the value's memory.
+    Stored(Value, Range<usize>),
+    /// Text for people, which RESP3 marks as such.
+    Text(String),
+    Array(Vec<Reply>),
+    Map(Vec<(&'static str, Reply)>),
+}
+
+/// The reply of a command that has succeeded, or the error reply of a command that has failed.
+pub(super) type Outcome = Result<Reply, Reply>;
+
+/// Receives an encoded reply in pieces.
+pub(super) trait Sink {
+    fn put(&mut self, bytes: &[u8]);
+}
+
+impl Sink for Vec<u8> {
+    fn put(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+impl Reply {
+    pub const fn error(text: &'static str) -> Reply {
+        Reply::Error(Cow::Borrowed(text))
+    }
+
+    /// Returns an error with the generic code `ERR`.
+    pub fn failure(message: impl AsRef<str>) -> Reply {
+        Reply::Error(format!("ERR {}", message.as_ref()).into())
+    }
+
+    pub fn wrong_arity(command: &str) -> Reply {
+        Reply::failure(format!("wrong number of arguments for '{command}' command"))
+    }
+
+    pub fn string(text: &str) -> Reply {
+        Reply::Bytes(text.into())
+    }
+
+    /// Returns the reply that contains a key's value, or says that there is none.
+    pub fn value(value: Option<Value>) -> Reply {
+        value.map_or(Reply::Nil, |value| {
+            let length = value.len();
+            Reply::Stored(value, 0..length)
+        })
+    }
+
+    pub fn is_error(&self) -> bool {
+        matches!(self, Reply::Error(_))
+    }
+
+    /// Returns the size of the stored values that this reply keeps in memory.
+    pub fn stored_bytes(&self) -> usize {
+        match self {
+            Reply::Stored(value, _) => value.len(),
+            Reply::Array(items) => items.iter().map(Reply::stored_bytes).sum(),
+            _ => 0,
+        }
+    }
+
+    pub fn encode(&self, resp: Resp, sink: &mut impl Sink) {
+        match (self, resp) {
+            (Reply::Status(text), _) => put_line(b'+', text, sink),
+            // A line ending in an error would let a client's argument forge the next reply.
+            (Reply::Error(text), _) => put_line(b'-', &text.replace(['\r', '\n'], " "), sink),
+            (Reply::Integer(number), _) => put_number(b':', *number, sink),
+            (Reply::Nil | Reply::NilArray, Resp::Three) => sink.put(b"_\r\n"),
+            (Reply::Nil, Resp::Two) => sink.put(b"$-1\r\n"),
+            (Reply::NilArray, Resp::Two) => sink.put(b"*-1\r\n"),
+            (Reply::Bytes(bytes), _) => put_blob(b'$', bytes, sink),
+            (Reply::Stored(value, range), _) => put_blob(b'$', &value[range.clone()], sink),
+            (Reply::Text(text), Resp::Two) => put_blob(b'$', text.as_bytes(), sink),
+            (Reply::Text(text), Resp::Three) => {
+                put_blob(b'=', format!("txt:{text}").as_bytes(), sink);
+            }
+            (Reply::Array(items), _) => {
+                put_number(b'*', items.len() as i64, sink);
+                for item in items {
+                    item.encode(resp, sink);
+                }
+            }
+            (Reply::Map(pairs), _) => {
+                match resp {
+                    Resp::Two => put_number(b'*', 2 * pairs.len() as i64, sink),
+                    Resp::Three => put_number(b'%', pairs.len() as i64, sink),
+                }
+                for (name, value) in pairs {
+                    put_blob(b'$', name.as_bytes(), sink);
+                    value.encode(resp, sink);
+                }
+            }
+        }
+    }
+}
+
+impl From<StoreError> for Reply {
+    fn from(error: StoreError) -> Reply {
+        let code = match error.kind() {
+            RefusalKind::NotANumber => return NOT_AN_INTEGER,
+            RefusalKind::Overflow => return OVERFLOW,
+            // Some clients repeat a command after `TRYAGAIN`, `LOADING` and the like. No client knows this code.
+            RefusalKind::OutcomeUnknown => "OUTCOMEUNKNOWN",
+            RefusalKind::Unavailable | RefusalKind::Aborted => "TRYAGAIN",
+            RefusalKind::OutOfSpace => "OOM",
+            _ => "ERR",
+        };
+        Reply::Error(format!("{code} {error}").into())
+    }
+}
+
+/// Returns the beginning of a client's argument, for an error message.
+pub(super) fn quoted(argument: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&argument[..argument.len().min(MAX_QUOTED)])
+}
+
+fn put_line(marker: u8, text: &str, sink: &mut impl Sink) {
+    sink.put(&[marker]);
+    sink.put(text.as_bytes());
+    sink.put(b"\r\n");
+}
+
+fn put_blob(marker: u8, bytes: &[u8], sink: &mut impl Sink) {
+    put_number(marker, bytes.len() as i64, sink);
+    sink.put(bytes);
+    sink.put(b"\r\n");
+}
+
+fn put_number(marker: u8, number: i64, sink: &mut impl Sink) {
+    // The line is built from its end. It has room for the marker, a sign and 19 digits.
+    let mut line = *b"_____________________\r\n";
+    let (mut start, mut rest) = (line.len() - 2, number.unsigned_abs());
+    loop {
+        start -= 1;
+        line[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            break;
+        }
+    }
+    if number < 0 {
+        start -= 1;
+        line[start] = b'-';
+    }
+    line[start - 1] = marker;
+    sink.put(&line[start - 1..]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(reply: &Reply) -> String {
+        let mut bytes = Vec::new();
+        reply.encode(Resp::Two, &mut bytes);
+        String::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn every_integer_can_be_encoded() {
+        for number in [0, 9, -1, 10, i64::MAX, i64::MIN] {
+            assert_eq!(encoded(&Reply::Integer(number)), format!(":{number}\r\n"));
+        }
+    }
+
+    #[test]
+    fn an_error_is_always_one_line() {
+        assert_eq!(encoded(&Reply::failure("a\r\n+OK")), "-ERR a  +OK\r\n");
+    }
+}

@@ -1,0 +1,119 @@
+//! What a comparison with a single Redis server cannot show.
+
+use std::collections::BTreeSet;
+use std::thread;
+
+use crate::common::http::{HTTP, get, http_of, metric};
+use crate::common::stores::Stores;
+use crate::common::{SOON, eventually, run};
+use crate::{REDIS, connect, start};
+
+#[test]
+fn every_node_answers_for_every_key_with_its_exact_expiry() {
+    let stores = Stores::start(3, &REDIS);
+    let mut clients: Vec<_> = stores.nodes.iter().map(connect).collect();
+    for number in 0..9 {
+        let [one, other] = [number % 3, (number + 1) % 3];
+        let key = format!("key{number}");
+        let set = format!("SET {key} a PXAT 4000000000123");
+        assert_eq!(clients[one].call(&set), "+OK");
+        assert_eq!(clients[other].call(&format!("APPEND {key} b")), ":2");
+        let expiry = clients[one].call(&format!("PEXPIRETIME {key}"));
+        assert_eq!(expiry, ":4000000000123");
+    }
+    let read = run("storeget", &["-h", stores.nodes[0].at(), "key0"]);
+    assert_eq!(read.stdout.trim_ascii(), b"ab");
+    assert_eq!(clients[0].call("WAIT 2 0"), ":2");
+    assert_eq!(clients[0].call("PEXPIRE key0 1"), ":1");
+    eventually("it expires", SOON, || clients[1].call("GET key0") == "$-1");
+    assert_eq!(clients[2].call("DBSIZE"), ":8");
+}
+
+#[test]
+fn concurrent_transactions_on_one_key_lose_nothing() {
+    let stores = Stores::start(2, &REDIS);
+    thread::scope(|scope| {
+        for node in stores.nodes.iter().cycle().take(4) {
+            scope.spawn(|| {
+                let mut client = connect(node);
+                for _ in 0..25 {
+                    let replies = client.pipeline(&["MULTI", "INCR n", "EXPIRE n 600", "EXEC"]);
+                    assert!(replies[3].ends_with(", :1]"), "{replies:?}");
+                    assert!(client.call("INCR n").starts_with(':'));
+                }
+            });
+        }
+    });
+    assert_eq!(connect(&stores.nodes[0]).call("GET n"), "\"200");
+}
+
+#[test]
+fn a_watched_key_that_was_created_and_deleted_again_has_changed() {
+    let node = start(&[]);
+    let (mut watcher, mut other) = (connect(&node), connect(&node));
+    assert_eq!(watcher.call("WATCH k"), "+OK");
+    assert_eq!([other.call("SET k v"), other.call("DEL k")], ["+OK", ":1"]);
+    let transaction = ["MULTI", "SET k w", "EXEC"];
+    assert_eq!(watcher.pipeline(&transaction)[2], "*-1");
+    assert_eq!(watcher.pipeline(&transaction)[2], "[+OK]");
+}
+
+#[test]
+fn what_the_store_cannot_do_is_refused_by_name() {
+    let node = start(&["--max-value", "10"]);
+    let mut client = connect(&node);
+    for (first, second) in [("PING", "SET b 1"), ("WATCH b", "PING"), ("PING", "DBSIZE")] {
+        let replies = client.pipeline(&[first, "MULTI", "SET a 1", second, "EXEC"]);
+        assert!(replies.concat().contains("pipeline(transaction=False)"));
+        assert!(replies[4].starts_with("-EXECABORT"), "{replies:?}");
+    }
+    assert_eq!(client.call("EXISTS a b"), ":0");
+    for (command, expected) in [
+        ("HSET h f v", "hashes are not supported"),
+        ("subscribe c", "pub/sub is not supported"),
+        ("EVAL 1 0", "Lua scripts are not supported"),
+        ("SELECT 1", "only database 0"),
+        ("SETRANGE a 99999999999 x", "maximum allowed size"),
+        ("MSET a 1 b 12345678901", "-PARTIAL"),
+    ] {
+        let reply = client.call(command);
+        assert!(reply.contains(expected), "{command}: {reply}");
+    }
+}
+
+#[test]
+fn a_scan_that_changes_nodes_lists_every_key_once() {
+    let stores = Stores::start(2, &REDIS);
+    let mut clients: Vec<_> = stores.nodes.iter().map(connect).collect();
+    // The keys are long, so that they need several pages.
+    let key = |number| format!("k{number}{}", "x".repeat(10_000));
+    let sets: Vec<_> = (0..300).map(|n| format!("SET {} v", key(n))).collect();
+    assert_eq!(clients[0].pipeline(&sets), ["+OK"; 300]);
+    clients[0].call("SET other v");
+    let (mut cursor, mut keys, mut pages) = ("0".to_owned(), BTreeSet::new(), 0);
+    while pages == 0 || cursor != "0" {
+        let reply = clients[pages % 2].call(&format!("SCAN {cursor} MATCH k*x"));
+        let mut words = reply
+            .split(['[', ']', '"', ',', ' '])
+            .filter(|word| !word.is_empty());
+        cursor = words.next().unwrap().to_owned();
+        assert!(words.all(|key| keys.insert(key.to_owned())));
+        pages += 1;
+    }
+    assert!(pages > 1);
+    assert!(keys == (0..300).map(key).collect(), "{} keys", keys.len());
+    assert_eq!(clients[1].pipeline(&["FLUSHALL", "DBSIZE"]), ["+OK", ":0"]);
+}
+
+#[test]
+fn commands_appear_in_the_metrics() {
+    let node = start(&HTTP);
+    let mut client = connect(&node);
+    client.pipeline(&["SET k v", "GET k", "GET k", "INCR k", "NONSENSE"]);
+    eventually("the commands are counted", SOON, || {
+        let text = get(&http_of(&node), "/metrics").body;
+        text.contains("thrifty_redis_command_duration_seconds_count{command=\"get\"} 2\n")
+            && metric(&text, "thrifty_redis_failed_commands_total") == 2.0
+            && metric(&text, "thrifty_redis_connections") == 1.0
+    });
+}

@@ -1,0 +1,148 @@
+//! Sends the same random commands to a cluster and to a real server, and compares every reply.
+//!
+//! The server is `redis-server`, or the command in `THRIFTY_REDIS_SERVER`, such as a `valkey-server`.
+
+use std::process::{Child, Command, Stdio};
+
+use thrifty_p2p::membership::Rng;
+
+use crate::common::network::free_high_port;
+use crate::common::stores::Stores;
+use crate::common::{SOON, eventually};
+use crate::{REDIS, connect, connect_to, is_installed, long};
+
+/// The commands on the key `K`. A capital letter stands for a random word from [`WORDS`].
+const ON_ONE_KEY: &str = "get K,get K,set K V,set K V,set K V O,set K V O O,set K V X T,set K V O X T,setnx K V,\
+    getset K V,getdel K,getex K,getex K X U,getex K O,getex K persist,append K V,strlen K,getrange K N N,\
+    setrange K P V,getbit K P,setbit K P P,incr K,incr K,decr K,incrby K N,decrby K N,incrbyfloat K F,del K,\
+    unlink K K,exists K K,type K,expireat K T,pexpireat K T,expireat K T C,pexpireat K T C C,expiretime K,\
+    pexpiretime K,persist K,mget K K,mset K V K V,ping,echo V";
+
+/// The commands that are not sent in a transaction: their replies depend on the time or differ between versions.
+const ALONE: &str = "mget a b c,mset a V b V,mset a V b,del a b a,exists a b c,get,set K,nonsense V,exec,discard,\
+    expire K -1 C,setex K 0 V,psetex K x V,select 0,dbsize,keys [a]*";
+
+/// The commands that Redis 7 lacks, or answers differently from Valkey.
+const VALKEY: &str = "set K V ifeq V,set K V ifeq V O,delifeq K V,getex K X T";
+
+const WORDS: [(&str, &str); 9] = [
+    (
+        "V",
+        "|0|7|-3|1.5|007|text|9223372036854775807|-9223372036854775808",
+    ),
+    (
+        "N",
+        "0|1|-1|2|-4|100|x|9223372036854775807|-9223372036854775807",
+    ),
+    ("P", "0|1|1|3|9|-1|x"),
+    ("F", "1|-0.25|2.5e1|x|inf"),
+    ("O", "nx|xx|get|keepttl|NX|nonsense"),
+    ("X", "exat|pxat"),
+    ("T", "4000000000000|4000000000700|5000000000001|0|-1|x"),
+    ("U", "4000000000000|5000000000001"),
+    ("C", "nx|xx|gt|lt|GT|nonsense"),
+];
+
+/// A real server, which is killed when it is dropped.
+struct Reference(Child);
+
+impl Drop for Reference {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn pick<'a>(random: &mut Rng, choices: &'a str, separator: char) -> &'a str {
+    let choices: Vec<&str> = choices.split(separator).collect();
+    choices[random.below(choices.len())]
+}
+
+fn command(random: &mut Rng, templates: &str, key: &str) -> String {
+    let words = pick(random, templates, ',').split(' ').map(|word| {
+        match WORDS.iter().find(|(letter, _)| *letter == word) {
+            Some((_, choices)) => pick(random, choices, '|'),
+            None if word == "K" => key,
+            None => word,
+        }
+    });
+    let command = words.collect::<Vec<_>>().join(" ");
+    // Redis rounds large numbers in a way that depends on the processor, so this command gets a known number.
+    match command.starts_with("incrbyfloat") {
+        true => format!(
+            "set {key} {} keepttl ; {command}",
+            pick(random, "3|0.5|x", '|')
+        ),
+        false => command,
+    }
+}
+
+/// Returns a pipeline of commands and transactions. A semicolon separates two commands that belong together.
+fn pipeline(random: &mut Rng, on_one_key: &str) -> Vec<String> {
+    let mut commands = Vec::new();
+    for _ in 0..[1, 1, 3, 20][random.below(4)] {
+        let key = pick(random, "a|b|c", '|');
+        match random.below(10) {
+            0 => commands.push(command(random, ALONE, key)),
+            1 => {
+                commands.push(command(
+                    random,
+                    "ping,watch K,watch K ; set K V,watch K ; get K",
+                    key,
+                ));
+                commands.push("multi".into());
+                for _ in 0..random.below(5) {
+                    commands.push(command(random, on_one_key, key));
+                }
+                commands.push(command(random, "exec,exec,exec,discard,get ; exec", key));
+            }
+            2 => commands.extend(vec![command(random, "incrby K N,set K V", key); 3]),
+            _ => commands.push(command(random, on_one_key, key)),
+        }
+    }
+    let lines = commands.iter().flat_map(|command| command.split(" ; "));
+    lines.map(String::from).collect()
+}
+
+#[test]
+fn a_cluster_gives_the_same_replies_as_a_real_server() {
+    let program = std::env::var("THRIFTY_REDIS_SERVER").unwrap_or("redis-server".into());
+    if !is_installed(&program, Command::new(&program).arg("--version")) {
+        return;
+    }
+    let port = free_high_port();
+    let mut server = Command::new(&program);
+    server.args([
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--port",
+        &port.to_string(),
+    ]);
+    let _server = Reference(server.stdout(Stdio::null()).spawn().unwrap());
+    eventually("the server listens", SOON, || connect_to(port).is_ok());
+    let stores = Stores::start(3, &REDIS);
+    for (seed, node) in stores.nodes.iter().enumerate() {
+        let (mut ours, mut theirs) = (connect(node), connect_to(port).unwrap());
+        let hello = format!("hello {}", 2 + seed % 2);
+        ours.call(&hello);
+        let on_one_key = match theirs.call(&hello).contains("valkey") {
+            true => format!("{ON_ONE_KEY},{VALKEY}"),
+            false => ON_ONE_KEY.to_owned(),
+        };
+        let mut random = Rng::new(seed as u64);
+        for _ in 0..long::amount(60, 1_000) {
+            let commands = pipeline(&mut random, &on_one_key);
+            let replies = ours.pipeline(&commands).into_iter();
+            for (index, (got, expected)) in replies.zip(theirs.pipeline(&commands)).enumerate() {
+                assert_eq!(
+                    got,
+                    expected,
+                    "seed {seed}, after {:?}",
+                    &commands[..=index]
+                );
+            }
+        }
+    }
+}

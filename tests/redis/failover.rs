@@ -1,0 +1,106 @@
+//! Runs the linearizability checker over the Redis port while nodes are killed.
+
+use std::cell::Cell;
+use std::net::TcpStream;
+
+use crate::common::checker::workload::Versioned;
+use crate::common::checker::{CallError, KeyValueStore, Workload};
+use crate::common::load::run_for_a_while;
+use crate::common::stores::Stores;
+use crate::resp::Resp;
+use crate::{REDIS, connect_to, port_of};
+
+/// A client that moves on to the next node when its connection breaks. It never repeats a command.
+struct Client {
+    ports: Vec<u16>,
+    connection: Option<Resp<TcpStream>>,
+}
+
+impl Client {
+    fn call(&mut self, command: &str) -> Result<String, CallError> {
+        while self.connection.is_none() {
+            self.ports.rotate_left(1);
+            self.connection = connect_to(self.ports[0]).ok();
+        }
+        match self.connection.as_mut().unwrap().try_call(command) {
+            Ok(error) if error.starts_with('-') => Err(CallError::new(error)),
+            Ok(reply) => Ok(reply),
+            Err(e) => {
+                self.connection = None;
+                let (text, is_expected) = (e.to_string(), true);
+                Err(CallError { text, is_expected })
+            }
+        }
+    }
+}
+
+/// Keys and values are sent in hexadecimal digits, because the test's client splits commands at spaces.
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn write_command(key: &[u8], value: Option<&[u8]>) -> String {
+    match value {
+        Some(value) => format!("SET {} {}", hex(key), hex(value)),
+        None => format!("DEL {}", hex(key)),
+    }
+}
+
+impl KeyValueStore for Client {
+    fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
+        let reply = self.call(&format!("GET {}", hex(key)))?;
+        let byte = |pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
+        let digits = reply.strip_prefix('"');
+        Ok(digits.map(|digits| digits.as_bytes().chunks(2).map(byte).collect()))
+    }
+
+    fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
+        self.call(&write_command(key, value)).map(drop)
+    }
+
+    /// The connection remembers the version, so the checker only gets a stand-in.
+    fn read(&mut self, key: &[u8]) -> Result<Option<Versioned>, CallError> {
+        self.call("UNWATCH")?;
+        self.call(&format!("WATCH {}", hex(key)))?;
+        Ok(Some((self.get(key)?, 1)))
+    }
+
+    fn put_if(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        version: i64,
+    ) -> Result<bool, CallError> {
+        if version == 0 && value.is_some() {
+            return Ok(self.call(&(write_command(key, value) + " NX"))? == "+OK");
+        }
+        if version == 0 {
+            return Ok(self.get(key)?.is_none());
+        }
+        self.call("MULTI")?;
+        self.call(&write_command(key, value))?;
+        Ok(self.call("EXEC")? != "*-1")
+    }
+}
+
+#[test]
+fn the_port_is_linearizable_while_nodes_are_killed() {
+    long_test!();
+    let mut stores = Stores::start(4, &REDIS);
+    let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
+    let clients = Cell::new(0);
+    let connect = || {
+        let mut ports = ports.clone();
+        ports.rotate_left(clients.replace(clients.get() + 1) % 4);
+        let connection = None;
+        Client { ports, connection }
+    };
+    let load = Workload::start("key", 4, 4, connect);
+    for _ in 0..2 {
+        run_for_a_while(&load);
+        stores.kill(0);
+    }
+    run_for_a_while(&load);
+    let report = load.finish([connect(), connect()]);
+    assert!(report.is_clean(), "{}", report.problems.join("\n"));
+}

@@ -1,0 +1,58 @@
+//! Does the Redis port behave like Redis, and does it keep the store's promises?
+
+#[macro_use]
+#[path = "../common/long.rs"]
+mod long;
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod clients;
+mod commands;
+mod differential;
+mod failover;
+mod resp;
+mod safety;
+
+use std::io;
+use std::net::TcpStream;
+use std::process::Command;
+
+use common::{NodeProcess, SOON};
+use resp::Resp;
+
+/// The options of a node whose Redis port the system chooses.
+const REDIS: [&str; 2] = ["--redis", "0"];
+
+/// Starts a cluster of one node with a Redis port.
+fn start(options: &[&str]) -> NodeProcess {
+    NodeProcess::start("storeserver", &[&REDIS, options, &["--bootstrap"]].concat())
+}
+
+fn port_of(node: &NodeProcess) -> u16 {
+    const LOGGED: &str = " is the Redis port of this node";
+    node.wait_for(LOGGED);
+    let lines = node.lines();
+    let start = lines.iter().find_map(|line| line.strip_suffix(LOGGED));
+    start.unwrap().rsplit(':').next().unwrap().parse().unwrap()
+}
+
+fn connect_to(port: u16) -> io::Result<Resp<TcpStream>> {
+    let stream = TcpStream::connect(("127.0.0.1", port))?;
+    stream.set_read_timeout(Some(SOON))?;
+    stream.set_write_timeout(Some(SOON))?;
+    Ok(Resp::new(stream))
+}
+
+fn connect(node: &NodeProcess) -> Resp<TcpStream> {
+    connect_to(port_of(node)).unwrap()
+}
+
+/// Returns true if the command succeeds. Otherwise reports that the test is skipped for lack of `what`.
+fn is_installed(what: &str, command: &mut Command) -> bool {
+    let works = command.output().is_ok_and(|output| output.status.success());
+    if !works {
+        eprintln!("skipped: {what} is not installed");
+    }
+    works
+}
