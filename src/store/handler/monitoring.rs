@@ -108,9 +108,12 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     // Without this wait, the node could report that it is settled before it has processed a ring change.
     store.view.wait_for_members(MEMBERS_TIMEOUT);
     let routing = store.view.routing().clone();
-    let phase = match is_decision_due(&store.view, &routing) {
-        true => Phase::Installed,
-        false => routing.phase(),
+    // A node that reports that it is settled must have counted its losses by then.
+    store.losses.update(&store.view);
+    let phase = if is_decision_due(&store.view, &routing) {
+        Phase::Installed
+    } else {
+        routing.phase()
     };
     // While a restarted node waits for other members, its keys are still in the table recovered from disk.
     let recovered = store.storage.recovered.load_full();

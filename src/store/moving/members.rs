@@ -54,6 +54,8 @@ impl Members {
             // A process behind a firewall must not be mistaken for a process that has exited.
             self.view.node.require_proof();
         }
+        // A partition must be known before the new routing lets writes commit without the other side.
+        self.losses.update(&self.view);
         self.confirmations.update_quorum();
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
@@ -75,9 +77,7 @@ impl Members {
             self.confirmations.update_quorum();
             self.view.set_members_revision(revision);
         }
-        let routing = self.view.routing();
-        self.guard.remember_members(&routing);
-        self.losses.update(&self.view.node, &routing);
+        self.guard.remember_members(&self.view.routing());
     }
 
     /// Stops serving if this node has been isolated, and applies the members from gossip if they have

@@ -23,15 +23,14 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use log::{debug, warn};
 
 use crate::location::Location;
-use crate::node::Node;
 use crate::plural::counted;
+use crate::store::cluster::view::View;
 use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::rebalance::Routing;
 use crate::store::table::Table;
 use crate::store::versions::{Entry, writer_of, written_at};
 use crate::sys::Mutex;
 
-/// How long it can take to declare an unreachable member down, in milliseconds. A partition is assumed to
+/// How long it usually takes to declare an unreachable member down, in milliseconds. A partition is assumed to
 /// have started this long before it was noticed.
 const DETECTION_MS: i64 = 5_000;
 
@@ -55,13 +54,19 @@ pub struct PartitionLosses {
 }
 
 impl PartitionLosses {
-    /// Detects the start of a partition, and logs the losses when the partition is over. This is called
-    /// whenever the members change. With `--on-split stop` only one side writes, so nothing is recorded.
-    pub(crate) fn update(&self, node: &Node, routing: &Routing) {
-        if node.out_of_reach_count() > 0 && !routing.stops_on_split() {
+    /// Detects the start of a partition, and counts and logs the losses when the partition is over. With
+    /// `--on-split stop` only one side writes, so nothing is recorded.
+    pub(crate) fn update(&self, view: &View) {
+        let node = &view.node;
+        // The routing is read last. An earlier snapshot could still be the settled placement of this side alone,
+        // and the recording would then stop before the two sides have compared their keys.
+        let has_out_of_reach = node.out_of_reach_count() > 0;
+        let knows_members = view.knows_members();
+        let routing = view.routing();
+        if has_out_of_reach && !routing.stops_on_split() {
             self.remember_members(|| node.members().iter().map(Into::into).collect());
             self.begin(node.time());
-        } else if routing.is_settled() {
+        } else if knows_members && routing.is_settled() {
             // If the others never declared this node down, the unreachable members had only hung or crashed.
             // The recorded keys are then discarded without being counted.
             let was_partitioned = self.began_before(node.cut_off_at());
@@ -96,6 +101,14 @@ impl PartitionLosses {
         // Further failures before the cluster has settled belong to the same partition, so the earliest
         // start time is kept.
         let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
+    }
+
+    /// Moves the start of the current partition back to a write that has just been committed. The write may have
+    /// waited for an unreachable replica for longer than `DETECTION_MS`, and it has not reached the other side.
+    pub(crate) fn on_committed(&self, version: i64) {
+        let written = written_at(version);
+        let earlier = |since| (since > written).then_some(written);
+        let _ = self.since.fetch_update(Relaxed, Relaxed, earlier);
     }
 
     /// Saves the writer ids and addresses of the members, unless a partition is already in progress.
@@ -164,6 +177,18 @@ mod tests {
 
     fn version(millis: i64) -> i64 {
         next_version(millis, 0, WRITER)
+    }
+
+    #[test]
+    fn a_write_that_commits_during_the_partition_counts_however_long_it_has_waited() {
+        let losses = PartitionLosses::default();
+        let waited = version(PARTITION_AT - 2 * DETECTION_MS);
+        losses.on_committed(waited);
+        assert!(!losses.record(1, waited, version(PARTITION_AT)));
+        losses.begin(PARTITION_AT);
+        assert!(!losses.record(1, waited, version(PARTITION_AT)));
+        losses.on_committed(waited);
+        assert!(losses.record(1, waited, version(PARTITION_AT)));
     }
 
     #[test]

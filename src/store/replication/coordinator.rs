@@ -281,6 +281,9 @@ impl Coordinator {
             let skipped = self.dedup.skipped(key, replaces, own_version, last.version);
             self.dedup.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
+            if !writes.is_replay() {
+                self.losses.on_committed(last.version);
+            }
         }
         self.storage.hints.on_committed(key.bytes);
         // The results are cached while the key is still locked, so that the next attempt of a write finds
