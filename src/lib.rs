@@ -55,6 +55,7 @@ pub mod bulk;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod cli;
 pub mod client;
+mod collector;
 pub mod discover;
 pub mod endpoint;
 pub mod error;

@@ -1,4 +1,6 @@
-//! `parallel_map` applies a function to several items at the same time.
+//! Runs several tasks at the same time, on threads that end with their tasks.
+
+use std::panic::resume_unwind;
 
 use crate::sys::{Mutex, thread};
 
@@ -23,6 +25,24 @@ pub fn parallel_map<'a, T: Sync, R: Send>(
             results.extend(worker.join().unwrap_or_default());
         }
         results
+    })
+}
+
+/// Runs `task` on a new thread while this thread runs `meanwhile`, and returns the result of `task`. If no thread
+/// can be started, both run on this thread.
+pub(crate) fn alongside<R: Send>(task: impl FnOnce() -> R + Send, meanwhile: impl FnOnce()) -> R {
+    let task = Mutex::new(Some(task));
+    let run = || {
+        let task = task.lock().take();
+        task.expect("the task runs only once")()
+    };
+    thread::scope(|scope| {
+        let worker = thread::Builder::new().spawn_scoped(scope, run);
+        meanwhile();
+        match worker {
+            Ok(worker) => worker.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => run(),
+        }
     })
 }
 

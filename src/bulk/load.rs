@@ -1,9 +1,11 @@
 //! Imports the key-value pairs of a file into a store.
 //!
 //! Lines are written in batches, and each batch completes before the next one starts. So if a key appears on
-//! several lines, the last line wins. The client sends the pairs of one batch to all primaries in parallel.
+//! several lines, the last line wins. The client sends the pairs of one batch to all primaries in parallel,
+//! while the next batch is being read.
 
 use std::io::BufRead;
+use std::mem;
 use std::time::Duration;
 
 use log::warn;
@@ -14,6 +16,7 @@ use super::progress::Progress;
 use crate::client::ring::{Mutation, RingClient};
 use crate::client::unwritten::Unwritten;
 use crate::error::Error;
+use crate::parallel::alongside;
 use crate::plural::counted;
 use crate::store::placement::Key;
 use crate::store::types::unix_millis;
@@ -21,7 +24,7 @@ use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
 
 /// The maximum size of one batch, in lines and in bytes. A full batch is sent as several messages.
-const BATCH_LINES: usize = 50_000;
+const BATCH_LINES: usize = 16_384;
 const BATCH_SIZE: usize = 4 * 1024 * 1024;
 
 /// The number of lines in the first batch. Each later batch is sized to take about [`BATCH_TIME`] at the speed
@@ -118,33 +121,54 @@ pub(crate) fn store(
     progress: &Progress,
 ) -> Result<(), Stopped> {
     writes.clock_error = client.clock_error();
-    let (mut batch, mut limit, mut end) = (Vec::new(), FIRST_LINES, None);
+    let (mut ahead, mut limit) = (ReadAhead::default(), FIRST_LINES);
     loop {
-        let mut size = size_of(&batch);
-        while end.is_none() && batch.len() < limit && size < BATCH_SIZE {
+        ahead.fill(writes, limit);
+        if let Some(end) = ahead.end.take_if(|_| ahead.lines.is_empty()) {
+            let line = writes.pairs.line;
+            return end.map_err(|reason| Stopped { line, reason });
+        }
+        let rest = ahead.lines.split_off(limit.min(ahead.lines.len()));
+        let batch = mem::replace(&mut ahead.lines, rest);
+        let write_batch = || {
+            let (count, began) = (batch.len(), Instant::now());
+            let last = batch.last().map_or(0, |line| line.number);
+            let late = write(client, batch, progress)?;
+            if late.is_empty() {
+                progress.reach(last);
+            }
+            Ok((next_limit(count - late.len(), began.elapsed()), late))
+        };
+        // Reading ahead only pays if the store is so fast that it takes the largest batches.
+        let ahead_limit = if limit < BATCH_LINES { 0 } else { limit };
+        let late;
+        (limit, late) = alongside(write_batch, || ahead.fill(writes, ahead_limit))?;
+        ahead.lines.splice(..0, late);
+    }
+}
+
+/// The lines that have been read but not written yet.
+#[derive(Default)]
+struct ReadAhead {
+    lines: Vec<Line>,
+    /// Set once the input has ended, or has turned out to be bad after these lines.
+    end: Option<Result<(), Error>>,
+}
+
+impl ReadAhead {
+    /// Reads until there is a full batch of at most `limit` lines, or the input ends.
+    fn fill(&mut self, writes: &mut Writes<'_>, limit: usize) {
+        let mut size = size_of(&self.lines);
+        while self.end.is_none() && self.lines.len() < limit && size < BATCH_SIZE {
             match writes.next() {
                 Ok(Some(line)) => {
                     size += line.size();
-                    batch.push(line);
+                    self.lines.push(line);
                 }
-                other => end = Some(other),
+                Ok(None) => self.end = Some(Ok(())),
+                Err(error) => self.end = Some(Err(error)),
             }
         }
-        if let Some(end) = end.take_if(|_| batch.is_empty()) {
-            let line = writes.pairs.line;
-            let stopped = |reason| Stopped { line, reason };
-            return end.map(drop).map_err(stopped);
-        }
-        let next = batch.split_off(limit.min(batch.len()));
-        let (count, began) = (batch.len(), Instant::now());
-        let last = batch.last().map_or(0, |line| line.number);
-        let late = write(client, batch, progress)?;
-        if late.is_empty() {
-            progress.reach(last);
-        }
-        limit = next_limit(count - late.len(), began.elapsed());
-        batch = late;
-        batch.extend(next);
     }
 }
 

@@ -9,7 +9,6 @@
 //! threads are batched too ([`Batcher`]), so share one client between threads instead of creating several.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -229,7 +228,7 @@ impl RingClient {
         terms: Terms,
     ) -> Result<Executed, Error> {
         check_size(key, value.as_deref())?;
-        let (mut results, _, failure) = self.write_until_done(&[(Key::new(key), value)], terms)?;
+        let (mut results, _, failure) = self.write_until_done(&[&(Key::new(key), value)], terms)?;
         let late = || Err(failure.unwrap_or_else(|| self.router.no_primary()));
         results.pop().flatten().unwrap_or_else(late)
     }
@@ -284,43 +283,48 @@ impl RingClient {
     /// nothing about the rest of the batch.
     pub fn write_many(&self, writes: &[Mutation<'_>]) -> Result<Vec<bool>, Error> {
         let written = self.write_all(writes);
-        let mut has_value = written.map_err(|unwritten| match unwritten {
+        written.map_err(|unwritten| match unwritten {
             Unwritten::Refused(_, reason) | Unwritten::Late(Late { reason, .. }) => reason,
-        })?;
-        let before = writes
-            .iter()
-            .map(|(key, value)| has_value.insert(key.bytes, value.is_some()));
-        Ok(before.map(|before| before == Some(true)).collect())
+        })
     }
 
     /// Like [`write_many`](RingClient::write_many), but the error identifies the failed writes, so that the
-    /// caller can resume. Returns whether each key had a value before.
-    pub(crate) fn write_all<'a>(
-        &self,
-        writes: &[Mutation<'a>],
-    ) -> Result<BTreeMap<&'a [u8], bool>, Unwritten> {
+    /// caller can resume.
+    pub(crate) fn write_all(&self, writes: &[Mutation<'_>]) -> Result<Vec<bool>, Unwritten> {
         let first = |reason| Unwritten::Refused(0, reason);
         writes
             .iter()
             .try_for_each(|(key, value)| check_size(key.bytes, value.as_deref()))
             .map_err(first)?;
-        let indexes = writes.iter().enumerate();
-        let last: BTreeMap<&[u8], usize> = indexes.map(|(at, (key, _))| (key.bytes, at)).collect();
-        let sent: Vec<Mutation<'_>> = last.values().map(|at| writes[*at].clone()).collect();
+        // In the order of their points, the keys of one message are neighbors in the primary's table. Writing them
+        // then misses the processor's caches far less often.
+        let mut sorted: Vec<(Key<'_>, usize)> =
+            writes.iter().map(|(key, _)| *key).zip(0..).collect();
+        sorted.sort_unstable();
+        let by_key = || sorted.chunk_by(|(one, _), (next, _)| one == next);
+        let last: Vec<usize> = by_key().map(|same| same[same.len() - 1].1).collect();
+        let sent: Vec<&Mutation<'_>> = last.iter().map(|at| &writes[*at]).collect();
         let results = self
             .write_until_done(&sent, Terms::default())
             .map_err(first)?;
-        existed(last, results)
+        let mut before = vec![false; writes.len()];
+        for (same_key, mut has_value) in by_key().zip(existed(&last, results)?) {
+            for (_, at) in same_key {
+                before[*at] = has_value;
+                has_value = writes[*at].1.is_some();
+            }
+        }
+        Ok(before)
     }
 
     /// Sends the writes to their primaries, and retries until each has succeeded, been refused or timed out.
     fn write_until_done(
         &self,
-        writes: &[Mutation<'_>],
+        writes: &[&Mutation<'_>],
         terms: Terms,
     ) -> Result<WriteResults, Error> {
         let keys: Vec<Key<'_>> = writes.iter().map(|(key, _)| *key).collect();
-        let size = |index: usize| size_of(&writes[index]);
+        let size = |index: usize| size_of(writes[index]);
         let open = writes.iter().zip(self.ids.several());
         let open = open.map(|((key, value), id)| {
             WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO).with(terms)

@@ -59,6 +59,9 @@ const SLOW_CALL: Duration = Duration::from_millis(200);
 /// The maximum number of messages that one call has in flight at a time.
 const PARALLEL: usize = 8;
 
+/// The same limit for writes that all go to one node. More messages would only compete for its processors.
+const PARALLEL_WRITES_TO_ONE_NODE: usize = 2;
+
 /// After asking a node whether it can reach a member, the client asks no such question for this multiple of the
 /// time that the answer took.
 const PAUSE_PER_QUESTION: u32 = 3;
@@ -252,7 +255,14 @@ impl Router {
             let open = round.indexes.iter().copied();
             let batches = topology.batches(keys, open, access, &size, &avoided);
             failure = None;
-            for (batch, reply) in parallel_map(&batches, PARALLEL, |batch| (batch, call(batch))) {
+            let has_one_target = batches
+                .iter()
+                .all(|batch| batch.target.location() == batches[0].target.location());
+            let parallel = match access {
+                Access::Write if has_one_target => PARALLEL_WRITES_TO_ONE_NODE,
+                Access::Read | Access::Write => PARALLEL,
+            };
+            for (batch, reply) in parallel_map(&batches, parallel, |batch| (batch, call(batch))) {
                 match reply {
                     Ok(values) => {
                         let values = batch.indexes.iter().zip(values);

@@ -1,7 +1,5 @@
 //! `Unwritten`: reports which writes of a batch failed, and why.
 
-use std::collections::BTreeMap;
-
 use crate::error::Error;
 use crate::refusal::RefusalKind;
 use crate::store::request::Executed;
@@ -44,14 +42,14 @@ fn is_late(error: &Error) -> bool {
 /// time), the time until which those writes may still take effect, and the reason why they got no result.
 pub(super) type WriteResults = (Vec<Option<Result<Executed, Error>>>, Instant, Option<Error>);
 
-/// Returns whether each key had a value before, provided that all writes succeeded. `sent` maps each key to
-/// the index of its write.
+/// Returns whether each key had a value before, provided that all writes succeeded. `sent` has the index of
+/// each key's write in the caller's batch.
 pub(super) fn existed(
-    sent: BTreeMap<&[u8], usize>,
+    sent: &[usize],
     (results, until, mut failure): WriteResults,
-) -> Result<BTreeMap<&[u8], bool>, Unwritten> {
+) -> Result<Vec<bool>, Unwritten> {
     let (mut has_value, mut refused, mut indexes) = (Vec::new(), None, Vec::new());
-    for ((key, at), result) in sent.into_iter().zip(results) {
+    for (&at, result) in sent.iter().zip(results) {
         match result {
             Some(Err(e)) if is_late(&e) => {
                 indexes.push(at);
@@ -63,7 +61,7 @@ pub(super) fn existed(
                     failure = Some(e);
                 }
             }
-            Some(Ok(done)) => has_value.push((key, done.outcome.existed)),
+            Some(Ok(done)) => has_value.push(done.outcome.existed),
             Some(Err(e)) if refused.as_ref().is_none_or(|(first, _)| at < *first) => {
                 refused = Some((at, e));
             }
@@ -82,6 +80,6 @@ pub(super) fn existed(
             until,
             reason,
         })),
-        (None, None) => Ok(BTreeMap::from_iter(has_value)),
+        (None, None) => Ok(has_value),
     }
 }

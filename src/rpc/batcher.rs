@@ -28,6 +28,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 
 use crate::batches::fitting;
+use crate::collector::Collector;
 use crate::location::Location;
 use crate::sys::{Instant, Mutex, mpsc, process, thread};
 
@@ -145,19 +146,32 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
     /// call produced none. Blocks until all items have been sent and answered, which includes waiting
     /// for the call in flight and for items that were queued earlier.
     pub fn call(&self, items: Vec<(Location, Q)>) -> Vec<Option<A>> {
-        let mut replies: Vec<Option<A>> = items.iter().map(|_| None).collect();
-        let (sender, receiver) = mpsc::channel();
-        let items = items.into_iter().enumerate().map(|(index, (to, item))| {
-            let sender = sender.clone();
-            // Sending cannot fail, because the receiver lives until all senders are dropped.
-            let on_reply = move |reply| drop(sender.send((index, reply)));
-            (to, item, Box::new(on_reply) as OnReply<A>)
+        let replies = Collector::with_capacity(items.len());
+        let items = items.into_iter().map(|(to, item)| {
+            let slot = replies.add_slot();
+            let on_reply: OnReply<A> = Box::new(move |reply| slot.fill(reply));
+            (to, item, on_reply)
         });
         self.submit(items.collect());
-        drop(sender);
-        for (index, reply) in receiver {
-            replies[index] = reply;
+        replies.wait()
+    }
+
+    /// Sends `items` to `peer` on this thread, without waiting for the calls in the queue. This suits items that
+    /// fill their calls by themselves. Returns the replies as [`call`](Batcher::call) does.
+    pub(crate) fn call_at_once(&self, peer: &Location, items: &[Q]) -> Vec<Option<A>> {
+        let shared = Guard::into_inner(self.shared());
+        let mut replies = Vec::with_capacity(items.len());
+        while let rest @ [_, ..] = &items[replies.len()..] {
+            let batch = &rest[..batch_len(rest.iter(), shared.max_size)];
+            let answers = (shared.call)(peer, batch, &|| ());
+            let is_complete = answers.len() >= batch.len();
+            replies.extend(answers.into_iter().take(batch.len()).map(Some));
+            // Another call to a peer that hangs would take just as long.
+            if !is_complete {
+                break;
+            }
         }
+        replies.resize_with(items.len(), || None);
         replies
     }
 
@@ -336,12 +350,18 @@ impl<Q: Item, A> Queue<Q, A> {
     /// `None`.
     fn take_batch(&mut self, max_size: usize) -> Option<(Vec<Q>, Vec<OnReply<A>>)> {
         self.busy_since = (!self.waiting.is_empty()).then(Instant::now);
-        let (first, _) = self.waiting.front()?;
-        let items = self.waiting.iter().map(|(item, _)| item);
-        let alike = items.take_while(|item| item.can_join(first));
-        let count = fitting(alike.map(Item::size), max_size).max(1);
-        Some(self.waiting.drain(..count).unzip())
+        let count = batch_len(self.waiting.iter().map(|(item, _)| item), max_size);
+        (count > 0).then(|| self.waiting.drain(..count).unzip())
     }
+}
+
+/// Returns how many of the first `items` fit into one call. The first item always fits.
+fn batch_len<'a, Q: Item>(mut items: impl Iterator<Item = &'a Q>, max_size: usize) -> usize {
+    let Some(first) = items.next() else {
+        return 0;
+    };
+    let alike = items.take_while(|item| item.can_join(first));
+    fitting([first].into_iter().chain(alike).map(Item::size), max_size)
 }
 
 #[cfg(test)]

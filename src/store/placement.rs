@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
 use md5::{Digest, Md5};
+use smallvec::SmallVec;
 
 use crate::hash_ring::{HashRing, point};
 use crate::location::Location;
@@ -24,6 +25,9 @@ pub struct Key<'a> {
     /// The key's bytes.
     pub bytes: &'a [u8],
 }
+
+/// A copy of a key's bytes. Most keys are short enough to need no allocation.
+pub(crate) type KeyBytes = SmallVec<[u8; 32]>;
 
 impl<'a> Key<'a> {
     /// Creates a key from its bytes and computes its point on the ring.

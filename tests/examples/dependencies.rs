@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Licences that an MIT-licensed program may depend on. `.ci/deny.toml` has the same list.
-const COMPATIBLE: [&str; 7] = [
+const COMPATIBLE: [&str; 8] = [
     "0BSD",
     "Apache-2.0",
     "BSD-3-Clause",
@@ -17,6 +17,7 @@ const COMPATIBLE: [&str; 7] = [
     "ISC",
     "MIT",
     "Unicode-3.0",
+    "Zlib",
 ];
 
 /// A crate of the build.

@@ -16,6 +16,10 @@ use crate::sys::Buffer;
 /// The maximum length of the queue. The last 16 bits of a record's number are then enough to identify it.
 pub(super) const MAX_RECORDS: usize = 1 << 16;
 
+/// The writes of one call have consecutive ids. This many of them are kept together, so that only the first one
+/// misses the processor's caches.
+pub(super) const RUN: u64 = 4;
+
 /// The number of records in one buffer.
 const SEGMENT: u64 = 1024;
 
@@ -44,7 +48,19 @@ pub(super) struct Records {
     queue: Queue,
     /// The last 16 bits of the number of each record that has not been removed.
     by_id: HashTable<u16>,
-    hasher: RandomState,
+    hasher: IdHasher,
+}
+
+/// Hashes the ids of one [`RUN`] to the same place in the index. Only the highest bits differ, by which the index
+/// tells the entries of a place apart.
+#[derive(Debug, Default)]
+struct IdHasher(RandomState);
+
+impl IdHasher {
+    fn of(&self, id: WriteId) -> u64 {
+        let (run, within) = (id.number as u64 / RUN, id.number as u64 % RUN);
+        self.0.hash_one((id.origin, run)) ^ within.rotate_right(RUN.ilog2())
+    }
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +93,7 @@ impl Records {
     /// Returns the record of a write, and its number.
     pub fn find(&self, id: WriteId) -> Option<(u64, Record)> {
         let has_id = |short: &u16| self.queue.id_of(*short) == id;
-        let short = self.by_id.find(self.hasher.hash_one(id), has_id)?;
+        let short = self.by_id.find(self.hasher.of(id), has_id)?;
         let number = self.queue.number_of(*short);
         Some((number, self.get(number)))
     }
@@ -102,15 +118,15 @@ impl Records {
         }
         self.queue.end += 1;
         self.set(number, record);
-        let hash_of = |short: &u16| self.hasher.hash_one(self.queue.id_of(*short));
-        let hash = self.hasher.hash_one(record.id);
+        let hash_of = |short: &u16| self.hasher.of(self.queue.id_of(*short));
+        let hash = self.hasher.of(record.id);
         self.by_id.insert_unique(hash, number as u16, hash_of);
     }
 
     /// Removes a record. It stays in the queue with the status `Unknown`, so that the numbers remain valid.
     pub fn remove(&mut self, number: u64) {
         let record = self.get(number);
-        let hash = self.hasher.hash_one(record.id);
+        let hash = self.hasher.of(record.id);
         if let Ok(entry) = self.by_id.find_entry(hash, |short| *short == number as u16) {
             entry.remove();
         }
@@ -133,7 +149,7 @@ impl Records {
             self.queue.segments.clear();
         }
         if self.by_id.len() <= self.by_id.capacity() / 4 {
-            let hash_of = |short: &u16| self.hasher.hash_one(self.queue.id_of(*short));
+            let hash_of = |short: &u16| self.hasher.of(self.queue.id_of(*short));
             self.by_id.shrink_to(2 * self.by_id.len(), hash_of);
         }
     }

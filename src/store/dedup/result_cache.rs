@@ -14,7 +14,7 @@
 //! primary caches such a result. It also sends the result to all replicas, before it answers the client, if
 //! earlier attempts may have gone to other processes and the condition can still become true.
 
-use super::records::{MAX_RECORDS, Record, Records};
+use super::records::{MAX_RECORDS, RUN, Record, Records};
 use crate::store::types::ATTEMPT_LIFETIME_MS;
 use crate::sys::{Mutex, MutexGuard};
 
@@ -245,7 +245,8 @@ impl ResultCache {
 
     /// Locks the shard that holds the write with this id.
     fn shard(&self, id: WriteId) -> MutexGuard<'_, Shard> {
-        self.shards[(id.origin ^ id.number) as usize % SHARDS].lock()
+        let run = id.origin as u64 ^ (id.number as u64 / RUN);
+        self.shards[run as usize % SHARDS].lock()
     }
 }
 

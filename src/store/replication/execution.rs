@@ -1,6 +1,8 @@
 //! `Execution`: the writes of one key that this node is coordinating, together with their lock, their
 //! deadline and the requests that wait for them.
 
+use smallvec::{SmallVec, smallvec};
+
 use super::key_writes::KeyWrites;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
@@ -9,6 +11,9 @@ use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::sys::Instant;
 
+/// The positions of one key's requests in a batch. There is nearly always just one.
+pub(crate) type Indexes = SmallVec<[usize; 2]>;
+
 /// The writes of one key that this node is coordinating. Dropping an execution unlocks the key.
 pub(crate) struct Execution {
     pub writes: KeyWrites,
@@ -16,7 +21,7 @@ pub(crate) struct Execution {
     /// to roll back, because the execution only resends an entry (a replay) or reports an unmet condition.
     pub deadline: Option<Instant>,
     /// For each id of the writes, the index of its request in the primary's batch. Empty if no caller waits.
-    pub indexes: Vec<usize>,
+    pub indexes: Indexes,
     /// The lock on the key. It is None if this node is completing (replaying) a dead coordinator's write.
     pub lock: Option<KeyGuard>,
     /// The entry that was last queued for this node's disk.
@@ -47,7 +52,7 @@ impl Execution {
             },
             writes,
             deadline: None,
-            indexes: Vec::new(),
+            indexes: Indexes::new(),
             lock: None,
             replay_of: Some((coordinator, sequence)),
         }
@@ -60,7 +65,7 @@ impl Execution {
             appended: Appended::default(),
             writes,
             deadline: None,
-            indexes: vec![index],
+            indexes: smallvec![index],
             lock: Some(lock),
             replay_of: None,
         }

@@ -37,8 +37,10 @@
 
 use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
+
 use crate::refusal::{RefusalKind, StoreError};
-use crate::store::placement::{Key, NodeId};
+use crate::store::placement::{Key, KeyBytes, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::request::{PendingWrite, Sum, WriteId, WriteOutcome};
 use crate::store::storage::pending_writes::PendingEntry;
@@ -48,17 +50,20 @@ use crate::store::versions::{Entry, undo_of};
 const OVERTAKEN: &str = "the write was rolled back because another node wrote the same key at the same time \
                          during a rebalance; read the key and try again";
 
+/// The writes of one key. There is nearly always just one.
+pub(crate) type Writes = SmallVec<[PendingWrite; 1]>;
+
 /// One or more writes of the same key, which are replicated together and are committed or rolled back
 /// together.
 #[derive(Debug)]
 pub struct KeyWrites {
-    key: Vec<u8>,
+    key: KeyBytes,
     /// The key's position on the ring.
     point: u32,
     /// Makes a rebalance wait for these writes, and records which replicas have acknowledged them.
     ticket: WriteTicket,
     /// The writes, in the order in which they take effect.
-    writes: Vec<PendingWrite>,
+    writes: Writes,
     state: State,
 }
 
@@ -101,13 +106,23 @@ impl KeyWrites {
         before: Option<Entry>,
         writes: Vec<PendingWrite>,
     ) -> KeyWrites {
+        KeyWrites::start(key, ticket, before, writes.into())
+    }
+
+    /// Works like [`new`](KeyWrites::new), but needs no allocation for a single write.
+    pub(crate) fn start(
+        key: Key<'_>,
+        ticket: WriteTicket,
+        before: Option<Entry>,
+        writes: Writes,
+    ) -> KeyWrites {
         let entries = before.iter().chain(writes.iter().map(|write| &write.entry));
         debug_assert!(
             entries.is_sorted_by(|one, next| one.version < next.version),
             "each write must have a larger version than the entry that it replaces"
         );
         KeyWrites {
-            key: key.bytes.to_vec(),
+            key: KeyBytes::from_slice(key.bytes),
             point: key.point,
             ticket,
             writes,
@@ -135,10 +150,10 @@ impl KeyWrites {
             sums: pending.sums,
         };
         KeyWrites {
-            key: pending.key,
+            key: pending.key.into(),
             point: pending.point,
             ticket,
-            writes: vec![write],
+            writes: smallvec![write],
             state: State::Replaying {
                 kept_by: Vec::new(),
                 is_superseded: false,

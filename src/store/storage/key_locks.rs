@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use crate::store::placement::Key;
+use crate::store::placement::{Key, KeyBytes};
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// The number of separately locked parts of the set of locked keys. It is large enough that threads rarely
@@ -24,7 +24,7 @@ pub(crate) struct KeyLocks {
     shards: Arc<Vec<Shard>>,
 }
 
-type Locked = HashMap<Vec<u8>, i64, RandomState>;
+type Locked = HashMap<KeyBytes, i64, RandomState>;
 
 #[derive(Default)]
 struct Shard {
@@ -39,7 +39,7 @@ struct Shard {
 pub(crate) struct KeyGuard {
     locks: KeyLocks,
     point: u32,
-    key: Vec<u8>,
+    key: KeyBytes,
 }
 
 impl Default for KeyLocks {
@@ -63,11 +63,11 @@ impl KeyLocks {
         if !wait_while(&shard.unlocked, &mut locked, deadline, is_locked) {
             return None;
         }
-        locked.insert(key.bytes.to_vec(), 0);
+        locked.insert(KeyBytes::from_slice(key.bytes), 0);
         Some(KeyGuard {
             locks: self.clone(),
             point: key.point,
-            key: key.bytes.to_vec(),
+            key: KeyBytes::from_slice(key.bytes),
         })
     }
 

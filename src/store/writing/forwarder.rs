@@ -103,8 +103,15 @@ impl WriteForwarder {
     /// if the call failed, in which case the write may or may not have been executed.
     ///
     /// Blocks for up to three times the timeouts of a call. It may have to wait for a call that is already in
-    /// flight, then ask for the primary's clock, and then send the writes.
+    /// flight, then ask for the primary's clock, and then send the writes. Writes that fill several messages
+    /// take one call for each of them.
     pub fn send(&self, writes: Vec<WriteRequest>) -> Vec<Option<WriteReply>> {
+        let size: usize = writes.iter().map(Item::size).sum();
+        // Full messages gain nothing from the queue. Without it, the primary can work on several at once.
+        if size >= MAX_BATCH && writes.iter().all(|write| write.can_join(&writes[0])) {
+            let primary = &primary_of(&writes[0]).location;
+            return self.calls.call_at_once(primary, &writes);
+        }
         let write = |write: WriteRequest| (primary_of(&write).location.clone(), write);
         self.calls.call(writes.into_iter().map(write).collect())
     }
@@ -189,11 +196,13 @@ impl RemotePrimaries {
             // A call without writes does nothing except return the primary's clock.
             self.call(primary, &[], Vec::new, &|| ())?;
         }
-        let now = Instant::now();
-        let convert = |time| self.clocks.time(primary, time, now);
-        writes
-            .iter()
-            .map(|write| convert(write.started).zip(convert(write.deadline)))
-            .collect()
+        let reading = self.clocks.reading(primary, Instant::now())?;
+        let convert = |write: &WriteRequest| {
+            (
+                reading.convert(write.started),
+                reading.convert(write.deadline),
+            )
+        };
+        Some(writes.iter().map(convert).collect())
     }
 }

@@ -21,7 +21,6 @@ mod batch;
 mod preparation;
 mod selection;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -138,21 +137,23 @@ impl Primary {
         requests: &'a [WriteRequest],
         waiting: Vec<usize>,
     ) -> Vec<LockedKey<'a>> {
-        // The map sorts the keys. All batches lock in that order, so two batches never wait for each other.
-        let mut by_key: BTreeMap<Key<'_>, Vec<usize>> = BTreeMap::new();
+        let mut sorted: Vec<(Key<'_>, usize)> = Vec::with_capacity(waiting.len());
         for index in waiting {
             let request = &requests[index];
             // An earlier attempt that is still running holds the key's lock. Waiting for that lock would
             // only delay the rest of the batch.
             if self.dedup.look_up(request) != WriteStatus::Running {
-                let key = Key::new(&request.key);
-                by_key.entry(key).or_default().push(index);
+                sorted.push((Key::new(&request.key), index));
             }
         }
+        // All batches lock their keys in the same order, so two batches never wait for each other.
+        sorted.sort_unstable();
         let deadline = Instant::now() + LOCK_TIMEOUT;
-        let mut keys = Vec::with_capacity(by_key.len());
-        for (key, indexes) in by_key {
+        let mut keys = Vec::with_capacity(sorted.len());
+        for same_key in sorted.chunk_by(|(one, _), (next, _)| one == next) {
+            let (key, _) = same_key[0];
             if let Some(lock) = self.storage.locks.lock(key, deadline) {
+                let indexes = same_key.iter().map(|(_, index)| *index).collect();
                 keys.push(LockedKey { key, indexes, lock });
             }
         }
@@ -199,7 +200,7 @@ impl Primary {
         let tickets = self
             .view
             .take_tickets(|routing| self.issue_tickets(routing, primary, &keys));
-        let mut ticketed = Vec::new();
+        let mut ticketed = Vec::with_capacity(keys.len());
         for (locked, ticket) in keys.into_iter().zip(tickets) {
             match ticket {
                 Ok(ticket) => ticketed.push((locked, ticket)),
@@ -259,7 +260,7 @@ impl Primary {
             // value to the replicas, because it is about to be deleted.
             self.legacy.read_from_legacy(&keys, &mut latest, false);
         }
-        let mut executions = Vec::new();
+        let mut executions = Vec::with_capacity(ticketed.len());
         for ((locked, ticket), before) in ticketed.into_iter().zip(latest) {
             if let Some(execution) = self.prepare_key(locked, ticket, before, batch) {
                 executions.push(execution);
@@ -300,8 +301,8 @@ impl Primary {
         // The local table is not enough. During a rebalance, a new primary accepts writes of a key before
         // it has copied that key.
         let results = self.lookup.read_available(&keys, deadline, false);
-        let mut readable = Vec::new();
-        let mut latest = Vec::new();
+        let mut readable = Vec::with_capacity(ticketed.len());
+        let mut latest = Vec::with_capacity(ticketed.len());
         for ((locked, ticket), result) in ticketed.into_iter().zip(results) {
             match result {
                 Some(entry) => {

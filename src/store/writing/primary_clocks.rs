@@ -54,18 +54,33 @@ impl PrimaryClocks {
     /// Converts the local `time` to milliseconds on the clock of `process`. The result may be slightly early,
     /// but it is never late. Returns None if there is no reading of that clock that is still usable at `now`.
     pub fn time(&self, process: &NodeId, time: Instant, now: Instant) -> Option<i64> {
-        let known = self.known.lock();
-        let (clock, received_at) = known.get(process)?;
-        if now.saturating_duration_since(*received_at) >= MAX_AGE {
-            return None;
-        }
+        Some(self.reading(process, now)?.convert(time))
+    }
+
+    /// Returns the latest reading of the clock of `process`, if it is still usable at `now`.
+    pub(super) fn reading(&self, process: &NodeId, now: Instant) -> Option<Reading> {
+        let (clock, received_at) = *self.known.lock().get(process)?;
+        let is_usable = now.saturating_duration_since(received_at) < MAX_AGE;
+        is_usable.then_some(Reading { clock, received_at })
+    }
+}
+
+/// The time that another process reported, and when the report arrived.
+pub(super) struct Reading {
+    clock: i64,
+    received_at: Instant,
+}
+
+impl Reading {
+    /// Converts the local `time` to milliseconds on the other clock.
+    pub fn convert(&self, time: Instant) -> i64 {
         let millis = |time: Duration| time.as_millis() as i64;
-        let offset = match time.checked_duration_since(*received_at) {
+        let offset = match time.checked_duration_since(self.received_at) {
             Some(after) => millis(after),
             // `millis` rounds towards zero, which would make a negative offset too late without the -1.
-            None => -1 - millis(received_at.saturating_duration_since(time)),
+            None => -1 - millis(self.received_at.saturating_duration_since(time)),
         };
-        Some(clock + offset)
+        self.clock + offset
     }
 }
 

@@ -8,14 +8,16 @@
 //! passes without a result, the client is told that the outcome is unknown. An update that is rolled back has
 //! had no effect and has no condition to check again, so it is restarted under a new id.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use foldhash::fast::RandomState;
 use log::debug;
 
 use super::forwarder::{SendMode, WriteForwarder};
 use super::primary::Primary;
+use crate::collector::Collector;
 use crate::error::Error;
 use crate::location::Location;
 use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
@@ -31,7 +33,7 @@ use crate::store::request::{
 };
 use crate::store::types::{CALL_TIMEOUT, Mutation};
 use crate::store::versions::Value;
-use crate::sys::{Instant, Mutex, mpsc, thread};
+use crate::sys::{Instant, Mutex, thread};
 
 /// The result of a write, as its caller receives it.
 pub(crate) type Written = Result<Executed, StoreError>;
@@ -167,19 +169,17 @@ impl Writer {
         if requests.is_empty() {
             return;
         }
-        let (sender, receiver) = mpsc::channel();
+        let collector = Collector::with_capacity(requests.len());
+        let indexes: Vec<usize> = requests.iter().map(|(index, _)| *index).collect();
         let mut writes = Vec::with_capacity(requests.len());
-        for (index, request) in requests {
-            let sender = sender.clone();
-            // Sending cannot fail, because the receiver lives until all senders are dropped.
-            let on_done: OnDone = Box::new(move |result| drop(sender.send((index, result))));
+        for (_, request) in requests {
+            let slot = collector.add_slot();
+            let on_done: OnDone = Box::new(move |result| slot.fill(Some(result)));
             writes.push((request, on_done));
         }
-        // The loop below ends when all senders are dropped, so only the callbacks may keep one.
-        drop(sender);
         self.send(writes, SendMode::MayBlock);
-        for (index, result) in receiver {
-            results[index] = Some(result);
+        for (index, result) in indexes.into_iter().zip(collector.wait()) {
+            results[index] = result;
         }
     }
 
@@ -339,7 +339,7 @@ impl Writer {
 
 /// Returns the index of the last request of each key that occurs more than once in `requests`.
 fn last_writes_of_repeated_keys(requests: &[WriteRequest]) -> BTreeSet<usize> {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::with_capacity_and_hasher(requests.len(), RandomState::default());
     let mut last_by_key = BTreeMap::new();
     for (index, request) in requests.iter().enumerate() {
         let is_first = seen.insert(&request.key);

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::locator::TLocatorSyncClient;
-use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, call, client, location};
@@ -105,11 +105,10 @@ fn calls_go_on_while_one_link_is_cut_or_slow() {
     });
 }
 
-/// Writes more than one message takes. The threads that send the rest wait for more afterwards.
+/// Writes from several threads at once. A sender thread takes over the writes that have to queue, and waits for more
+/// afterwards.
 fn use_senders(ring: &RingClient) {
-    let write = |key| (Key::new(key), Some(LARGE.to_vec().into()));
-    let writes = Vec::from_iter(b"abc".chunks(1).map(write));
-    ring.write_many(&writes).unwrap();
+    parallel_map(&[b"a", b"b", b"c"], 3, |key| ring.put(*key, b"").unwrap());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 
 /// What the locks guard that tell which version of a key is being written.
-const PENDING: &str = "HashMap<alloc::vec::Vec<u8>, i64>";
+const PENDING: &str = "HashMap<smallvec::SmallVec<[u8; 32]>, i64";
 
 #[test]
 fn a_copy_that_comes_to_disk_late_does_not_replace_a_write_that_ends_meanwhile() {

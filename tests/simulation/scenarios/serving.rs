@@ -131,18 +131,14 @@ fn the_retry_of_a_write_does_not_wait_for_that_of_a_slow_primary() {
 fn many_batches_for_a_slow_primary_hold_up_no_early_one_for_another() {
     simulate(1, || {
         let (scene, [slow, quick]) = Scene::of("--replicas 1");
-        // Keys are sent in their order. Each fills a batch, and eight go at a time.
-        let key_at = |(nth, host)| {
-            let mut keys = (0..).map(|number| format!("{nth}-{number}"));
-            keys.find(|key| owners::<2>(key)[0] == host).unwrap()
-        };
-        let keys = Vec::from_iter(
-            (0..10)
-                .zip([slow, quick].into_iter().chain([slow; 8]))
-                .map(key_at),
-        );
+        // Keys are sent in the order of their points. Each fills a batch, and eight go at a time.
+        let mut candidates = Vec::from_iter((0..1_000).map(|number| number.to_string()));
+        candidates.sort_by_key(|key| Key::new(key.as_bytes()).point);
+        let mut candidates = candidates.into_iter();
+        let mut key_at = |host| candidates.find(|key| owners::<2>(key)[0] == host).unwrap();
+        let keys = Vec::from_iter([slow, quick].into_iter().chain([slow; 8]).map(&mut key_at));
         let early = keys[1].clone();
-        let samples = [(10, quick), (11, quick)].map(key_at);
+        let samples = [quick, quick].map(key_at);
         scene.spoil(
             &[CLIENT],
             &[slow],

@@ -27,7 +27,7 @@ fn a_write_is_known_by_its_id_for_half_a_minute() {
     assert_eq!(recent.recall(first, 2_000), WriteStatus::Known(outcome(8)));
     // This id falls into the same shard as the first id, so recording it evicts the expired result.
     let later = WriteId {
-        number: first.number.wrapping_add(SHARDS as i64),
+        origin: first.origin.wrapping_add(SHARDS as i64),
         ..first
     };
     recent.record(later, POINT, outcome(9), 1_001 + RETENTION_MS);
@@ -96,8 +96,8 @@ fn ids_of_two_processes_differ() {
 fn a_cache_that_has_overflowed_reports_that_it_may_have_forgotten_a_write() {
     let recent = ResultCache::default();
     let id = |number: usize| WriteId {
-        origin: 0,
-        number: (number * SHARDS) as i64,
+        origin: (number * SHARDS) as i64,
+        number: 0,
     };
     for number in 0..=MAX_IN_SHARD {
         recent.record(id(number), POINT, outcome(1), 1_000);

@@ -2,6 +2,7 @@
 
 use crate::store::placement::Key;
 use crate::store::rebalance::WriteTicket;
+use crate::store::replication::execution::Indexes;
 use crate::store::request::{WriteReply, WriteRequest};
 use crate::store::storage::key_locks::KeyGuard;
 use crate::store::table::Usage;
@@ -23,7 +24,7 @@ pub(super) struct WriteBatch<'a> {
 pub(super) struct LockedKey<'a> {
     pub key: Key<'a>,
     /// The positions of the requests in the batch, in ascending order.
-    pub indexes: Vec<usize>,
+    pub indexes: Indexes,
     pub lock: KeyGuard,
 }
 

@@ -1,5 +1,7 @@
 //! Turns the selected requests of one key into writes with versions, ready for replication.
 
+use smallvec::smallvec;
+
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
@@ -147,9 +149,9 @@ impl Primary {
                 .collect()
         } else {
             // Only the first increment can create the key, so its time to live applies.
-            vec![next_write(first, sums)]
+            smallvec![next_write(first, sums)]
         };
-        KeyWrites::new(locked.key, ticket, before, writes)
+        KeyWrites::start(locked.key, ticket, before, writes)
     }
 
     /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is
