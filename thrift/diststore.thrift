@@ -559,7 +559,7 @@ struct Pull {
      * the source compares them, the page ends at the end of the stripe.
      */
     6: optional list<i64> digests,
-    /** Replaces `digests` if the source knows this field. The page ends at `end_stripe` at the latest. */
+    /** Replaces `digests` if the source knows this field. The page ends at `end_bucket` at the latest. */
     7: optional RangeDigests range_digests,
 }
 

@@ -15,6 +15,12 @@ use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
 use crate::error::Error;
 use crate::hash_ring::point;
+use crate::store::reading::network_scan::Chunk;
+use crate::store::reading::scan::size;
+use crate::store::table::STRIPES;
+
+/// The most bytes of pairs with a prefix that a dump sorts in memory.
+const MAX_SORTED: usize = 32 * 1024 * 1024;
 
 /// The output formats of a dump. Each of them can represent arbitrary bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -58,7 +64,7 @@ impl DumpFormat {
 /// the ring. The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
 ///
 /// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
-/// [`STRIPES`](crate::store::table::STRIPES).
+/// [`STRIPES`].
 ///
 /// # Errors
 /// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
@@ -83,14 +89,10 @@ pub(crate) fn dump_as(
     };
     write!(output, "{}{}", line(Mark::Begin), format.header()).map_err(Error::Output)?;
     let mut count = 0;
-    let mut scan = Scan::new(client, prefix, true);
-    while let Some(chunk) = scan.next_chunk()? {
+    let mut write_chunk = |chunk: Chunk| {
         let mut pairs = chunk.keys;
         pairs.sort_unstable();
-        // Keys with a prefix arrive in byte order, so only that order holds across chunks.
-        if prefix.is_empty() {
-            pairs.sort_by_cached_key(|pair| point(&pair.key));
-        }
+        pairs.sort_by_cached_key(|pair| point(&pair.key));
         let mut lines = Vec::new();
         for pair in &pairs {
             let value = pair.value.as_deref().unwrap_or_default();
@@ -99,9 +101,36 @@ pub(crate) fn dump_as(
         output.write_all(&lines).map_err(Error::Output)?;
         progress.add(pairs.len(), chunk.stripes);
         count += pairs.len() as u64;
+        Ok::<(), Error>(())
+    };
+    if let Some(all) = read_if_few(client, prefix)? {
+        write_chunk(all)?;
+    } else {
+        let mut scan = Scan::by_stripes(client, prefix, true);
+        while let Some(chunk) = scan.next_chunk()? {
+            write_chunk(chunk)?;
+        }
     }
     write!(output, "{}", line(Mark::End(count))).map_err(Error::Output)?;
     output.flush().map_err(Error::Output)
+}
+
+/// Reads all pairs with a prefix as one chunk, without walking through the other keys. Such pairs arrive in byte
+/// order, so they can only be written in ring order if they all fit into memory. Returns `None` if they do not.
+fn read_if_few(client: &RingClient, prefix: &[u8]) -> Result<Option<Chunk>, Error> {
+    if prefix.is_empty() {
+        return Ok(None);
+    }
+    let (mut scan, mut keys, mut bytes) = (Scan::new(client, prefix, true), Vec::new(), 0);
+    while let Some(chunk) = scan.next_chunk()? {
+        bytes += chunk.keys.iter().map(size).sum::<usize>();
+        if bytes > MAX_SORTED {
+            return Ok(None);
+        }
+        keys.extend(chunk.keys);
+    }
+    let stripes = STRIPES;
+    Ok(Some(Chunk { keys, stripes }))
 }
 
 fn csv_row(key: &[u8], value: &[u8], expires_at: Option<i64>) -> String {

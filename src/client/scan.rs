@@ -46,12 +46,20 @@ struct Listing {
 impl<'a> Scan<'a> {
     /// Creates a scan of the keys that start with `prefix`. It also reads their values if `with_values` is true.
     pub fn new(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
-        let range = KeyRange::new(prefix.to_vec(), None, None);
-        let direct = NetworkScan::new(client, range, with_values);
         let sorted =
             (!prefix.is_empty()).then(|| SortedScan::new(client, (prefix, b""), with_values));
         Scan {
             sorted,
+            ..Scan::by_stripes(client, prefix, with_values)
+        }
+    }
+
+    /// Works like [`new`](Scan::new), but always walks through the stripes of all keys, which are in ring order.
+    pub fn by_stripes(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
+        let range = KeyRange::new(prefix.to_vec(), None, None);
+        let direct = NetworkScan::new(client, range, with_values);
+        Scan {
+            sorted: None,
             client,
             prefix,
             with_values,

@@ -4285,7 +4285,7 @@ pub struct Pull {
   /// One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
   /// the source compares them, the page ends at the end of the stripe.
   pub digests: Option<Vec<i64>>,
-  /// Replaces `digests` if the source knows this field. The page ends at `end_stripe` at the latest.
+  /// Replaces `digests` if the source knows this field. The page ends at `end_bucket` at the latest.
   pub range_digests: Option<RangeDigests>,
 }
 

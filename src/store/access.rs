@@ -4,19 +4,17 @@
 use std::time::Duration;
 
 use super::limits::MAX_VALUE;
-use super::placement::{Key, Placement};
-use super::reading::network_scan::{Network, NetworkScan};
+use super::placement::Key;
+use super::reading::network_scan::NetworkScan;
 use super::rebalance::ReadRoute;
 use super::request::{Terms, WriteRequest};
 use super::store::Store;
 use super::table::STRIPES;
-use super::types::{Client, call_deadline, in_millis};
+use super::types::{call_deadline, in_millis};
 use super::versions::{Entry, Value};
 use super::writing::writer::Written;
 use crate::batches::fitting;
-use crate::diststore::{KeyRange, ListedKey};
-use crate::error::Error;
-use crate::location::Location;
+use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::node::Node;
 use crate::refusal::{RefusalKind, StoreError};
 
@@ -79,7 +77,7 @@ impl Store {
         replicas.saturating_sub(down.len())
     }
 
-    /// Reads `key` if this node can answer at once. Never blocks, and allocates no memory for a local key.
+    /// Reads `key` if this node can answer at once. Never blocks.
     pub(crate) fn read_quickly(&self, key: &[u8]) -> QuickRead {
         let key = Key::new(key);
         match self.fetcher.direct_route(key) {
@@ -171,9 +169,8 @@ impl Store {
     ) -> Result<(Vec<ListedKey>, Option<usize>), StoreError> {
         self.guard.admit_call()?;
         let range = KeyRange::new(prefix.to_vec(), Vec::new(), None);
-        let members = Members(self);
-        let mut scan = NetworkScan::new(&members, range, false);
-        scan.skip_to(position);
+        let mut scan = NetworkScan::new(&self.lister, range, false);
+        scan.skip_to(position.min(STRIPES));
         match scan.next_chunk(call_deadline()) {
             Ok(Some(chunk)) => {
                 let next = position + chunk.stripes;
@@ -182,6 +179,22 @@ impl Store {
             Ok(None) => Ok((Vec::new(), None)),
             Err(e) => Err(RefusalKind::Unavailable.because(e.to_string())),
         }
+    }
+
+    /// Returns true if [`list_sorted`](Store::list_sorted) finds the keys with `prefix` faster than a walk over all
+    /// parts does.
+    pub(crate) fn has_index_for(&self, prefix: &[u8]) -> bool {
+        !prefix.is_empty() && self.lister.has_index()
+    }
+
+    /// Returns the first `limit` keys that start with `prefix` and are not smaller than `first`, in byte order.
+    pub(crate) fn list_sorted(
+        &self,
+        prefix: &[u8],
+        first: &[u8],
+        limit: i32,
+    ) -> Result<KeyPage, StoreError> {
+        self.lister.list_keys(prefix, first, limit)
     }
 
     fn request_for(&self, change: Change) -> WriteRequest {
@@ -196,22 +209,5 @@ impl Store {
             request.expires = in_millis(time.saturating_sub(node.time()));
         }
         request
-    }
-}
-
-/// The members of a store's cluster, for a scan.
-struct Members<'a>(&'a Store);
-
-impl Network for Members<'_> {
-    fn placement(&self) -> Placement {
-        Placement::clone(self.0.view.routing().current())
-    }
-
-    fn call<T>(
-        &self,
-        member: &Location,
-        body: impl Fn(&mut Client) -> thrift::Result<T>,
-    ) -> Result<T, Error> {
-        self.0.peers.ask(member, body)
     }
 }

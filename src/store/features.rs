@@ -21,13 +21,15 @@ pub enum Feature {
     Watches,
     /// Locks, whose waiters watch a key.
     Locks,
+    /// Listings that read only the keys that they return. Without this feature, each page scans all keys.
+    KeyIndex,
 }
 
 impl Feature {
     /// Returns true if a node with this feature level supports the feature.
     pub fn is_in(self, level: i32) -> bool {
         match self {
-            Feature::Updates | Feature::Watches | Feature::Locks => level >= 1,
+            Feature::Updates | Feature::Watches | Feature::Locks | Feature::KeyIndex => level >= 1,
         }
     }
 
@@ -37,6 +39,7 @@ impl Feature {
             Feature::Updates => "increments, touches and writes that keep the expiry",
             Feature::Watches => "watches",
             Feature::Locks => "locks",
+            Feature::KeyIndex => "indexed listings",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

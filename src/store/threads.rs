@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{debug, warn};
+use log::warn;
 
 use super::cluster::watchdog::watch_calls;
 use super::legacy::{Checker, SYNC_INTERVAL};
@@ -13,15 +13,12 @@ use super::placement::NodeId;
 use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
-use super::table::{Cursor, STRIPES};
+use super::table::Cursor;
 use crate::error::Error;
 use crate::sys::{Mutex, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The pause between two steps of the scan for expired values. Each step takes a few milliseconds.
-const EXPIRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
@@ -114,19 +111,12 @@ fn move_keys(store: &Store) {
 fn expire_values(store: &Store) {
     let (mut cursor, mut memory_log) = (Cursor::default(), MemoryLog::default());
     while store.view.wait_until_in_service() {
-        // After the end of the table, or after an error, the scan starts again from the beginning.
-        cursor = match store.expiry.expire_part(&cursor, STRIPES) {
-            Ok(next) => next.unwrap_or_default(),
-            Err(why) => {
-                debug!("could not delete expired values: {why}");
-                Cursor::default()
-            }
-        };
+        let pause = store.expiry.expire_page(&mut cursor);
         store.dedup.recent.drop_expired(store.view.clock_ms());
         store.coordinator.full_disks.refresh(&store.peers);
         memory_log.update(store.storage.full_memory());
         store.dedup.sums.drop_old(store.view.clock_ms());
-        store.view.rest(EXPIRY_PAUSE);
+        store.view.rest(pause);
     }
 }
 

@@ -8,9 +8,6 @@ use std::ops::{Deref, DerefMut};
 
 use memmap2::MmapMut;
 
-/// Smaller buffers come from the heap, because rounding them up to whole pages would waste too much.
-const MIN_MAPPED: usize = 16 * 1024;
-
 /// A fixed number of bytes. The pages of a large buffer take no memory until they are written.
 #[derive(Debug)]
 pub(crate) enum Buffer {
@@ -19,9 +16,12 @@ pub(crate) enum Buffer {
 }
 
 impl Buffer {
+    /// Smaller buffers come from the heap, because rounding them up to whole pages would waste too much.
+    pub const MIN_MAPPED: usize = 16 * 1024;
+
     pub fn zeroed(len: usize) -> Buffer {
         // If the system refuses another mapping, the allocator may still have room.
-        if len >= MIN_MAPPED
+        if len >= Buffer::MIN_MAPPED
             && let Ok(mapping) = MmapMut::map_anon(len)
         {
             return Buffer::Mapped(mapping);

@@ -111,6 +111,43 @@ impl Lookup {
         })
     }
 
+    /// Works like [`read_latest`](Lookup::read_latest) for as many of the first keys as fit in one reply, and at
+    /// least one. It stops fetching values from other nodes once the reply is full.
+    pub fn read_first(
+        &self,
+        keys: &[Key<'_>],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
+        let mut results = vec![None; keys.len()];
+        let mut remote = self.read_local_keys(keys, &mut results, true);
+        let mut at_once = keys.len();
+        loop {
+            let mut entries: Vec<_> = results.iter().map_while(Answer::clone).collect();
+            let answered = entries.len();
+            cut_to_reply(&mut entries);
+            if answered == keys.len() || entries.len() < answered {
+                return Ok(entries);
+            }
+            if remote.is_empty() || Instant::now() >= deadline {
+                break;
+            }
+            let later = remote.split_off(at_once.min(remote.len()));
+            // A reply may have lacked room because of these values, or because of another thread's. The repeated
+            // reads therefore start with a single key, and go on faster as long as the values are small.
+            at_once = if remote[0].is_repeated {
+                2 * at_once
+            } else {
+                1
+            };
+            remote = self.read_remote_keys(remote, &mut results);
+            remote.extend(later);
+        }
+        // Some read has failed, and needs retries.
+        let mut entries = self.read_latest(keys, deadline, true)?;
+        cut_to_reply(&mut entries);
+        Ok(entries)
+    }
+
     /// Works like [`read_latest`](Lookup::read_latest), but does not fail. The answer for a key is None if no
     /// replica answered before the deadline.
     pub fn read_available(
@@ -121,8 +158,10 @@ impl Lookup {
     ) -> Vec<Answer> {
         // Each attempt routes the unanswered keys again, so a read follows a failover or a rebalance.
         let attempt = |results: &mut [_]| {
-            let remote = self.read_local_keys(keys, results, asks_legacy);
-            self.read_remote_keys(remote, results, deadline);
+            let mut remote = self.read_local_keys(keys, results, asks_legacy);
+            while !remote.is_empty() && Instant::now() < deadline {
+                remote = self.read_remote_keys(remote, results);
+            }
             Ok::<_, Infallible>(())
         };
         let Ok(results) = until_done(keys.len(), attempt, |_| self.view.pause_until(deadline));
@@ -172,7 +211,7 @@ impl Lookup {
                 ReadRoute::Local => {
                     let is_local = || self.view.read_route(*key) == ReadRoute::Local;
                     results[index] = self.read_local(*key, is_local);
-                    if results[index].is_some() {
+                    if asks_legacy && results[index].is_some() {
                         local.push(index);
                     }
                 }
@@ -204,42 +243,42 @@ impl Lookup {
         remote
     }
 
-    /// Forwards the reads of all these keys at the same time, and stores the answers in `results`. A key is
-    /// requested again if the reply had no room for its value. No call starts after the deadline.
-    fn read_remote_keys(
+    /// Forwards the reads of all these keys at the same time, and stores the answers in `results`. Returns the keys
+    /// that must be requested again, because a reply had no room for their values.
+    fn read_remote_keys<'a>(
         &self,
-        mut unanswered: Vec<RemoteKey<'_>>,
+        unanswered: Vec<RemoteKey<'a>>,
         results: &mut [Answer],
-        deadline: Instant,
-    ) {
-        while !unanswered.is_empty() && Instant::now() < deadline {
-            let requests = unanswered.iter().map(|remote| {
-                let request = ReadRequest {
-                    placement_id: remote.placement_id,
-                    key: remote.key.bytes.to_vec(),
-                    is_repeated: remote.is_repeated,
-                };
-                (remote.replica.location.clone(), request)
-            });
-            let replies = self.forwarder.read(requests.collect());
-            let mut to_repeat = Vec::new();
-            for (mut remote, reply) in unanswered.into_iter().zip(replies) {
-                match reply {
-                    Some(ReadReply::Held(entry)) => results[remote.index] = Some(entry),
-                    Some(ReadReply::NoRoom) => {
-                        remote.is_repeated = true;
-                        to_repeat.push(remote);
-                    }
-                    // A failed read is not repeated here, because the key may have another replica by now.
-                    // The caller pauses and then routes the key again.
-                    Some(ReadReply::Unreachable { is_refused }) => {
-                        self.peers.on_no_reply(&remote.replica, is_refused);
-                    }
-                    None => (),
-                }
-            }
-            unanswered = to_repeat;
+    ) -> Vec<RemoteKey<'a>> {
+        let mut to_repeat = Vec::new();
+        if unanswered.is_empty() {
+            return to_repeat;
         }
+        let requests = unanswered.iter().map(|remote| {
+            let request = ReadRequest {
+                placement_id: remote.placement_id,
+                key: remote.key.bytes.to_vec(),
+                is_repeated: remote.is_repeated,
+            };
+            (remote.replica.location.clone(), request)
+        });
+        let replies = self.forwarder.read(requests.collect());
+        for (mut remote, reply) in unanswered.into_iter().zip(replies) {
+            match reply {
+                Some(ReadReply::Held(entry)) => results[remote.index] = Some(entry),
+                Some(ReadReply::NoRoom) => {
+                    remote.is_repeated = true;
+                    to_repeat.push(remote);
+                }
+                // A failed read is not repeated here, because the key may have another replica by now.
+                // The caller pauses and then routes the key again.
+                Some(ReadReply::Unreachable { is_refused }) => {
+                    self.peers.on_no_reply(&remote.replica, is_refused);
+                }
+                None => (),
+            }
+        }
+        to_repeat
     }
 
     /// Answers a read that a peer has forwarded because this node is a replica in the given placement.

@@ -150,7 +150,10 @@ impl Fetcher {
     /// Fails if any of the keys cannot be read, for the same reasons as [`fetch_until`](Fetcher::fetch_until).
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
-        let mut entries = self.read_for_client(&keys, call_deadline())?;
+        self.guard.admit_call()?;
+        let deadline = call_deadline();
+        let first = self.lookup.read_first(&keys, deadline)?;
+        let mut entries = self.without_expired(&keys[..first.len()], first, deadline)?;
         cut_to_reply(&mut entries);
         Ok(entries)
     }
@@ -171,7 +174,17 @@ impl Fetcher {
         keys: &[Key<'_>],
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
-        let mut entries = self.lookup.read_latest(keys, deadline, true)?;
+        let entries = self.lookup.read_latest(keys, deadline, true)?;
+        self.without_expired(keys, entries, deadline)
+    }
+
+    /// Turns the `entries` that have been read for `keys` into the entries that a client may see.
+    fn without_expired(
+        &self,
+        keys: &[Key<'_>],
+        mut entries: Vec<Option<Entry>>,
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         // An expired value is deleted instead of just being hidden. Otherwise a node with a slower clock could
         // return the value after this node has reported it as missing.
         //

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use super::network_scan::{Network, NetworkScan};
-use super::scan::OVERHEAD;
+use super::scan::size;
 use super::sorted_scan::SortedScan;
 use crate::batches::fitting;
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
@@ -24,6 +24,7 @@ use crate::location::Location;
 use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::features::Feature;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::Placement;
 use crate::store::types::{Client, call_deadline};
@@ -116,11 +117,6 @@ impl Selection {
     }
 }
 
-/// Returns the number of bytes that a listed key takes in a page.
-fn size(listed: &ListedKey) -> usize {
-    listed.key.len() + OVERHEAD
-}
-
 /// Returns the first keys that start with `prefix` and are not smaller than `cursor`.
 ///
 /// Blocks until all members have answered. `deadline` is called before each step of the scan, and returns the time
@@ -189,6 +185,11 @@ impl Lister {
         }
     }
 
+    /// Returns true if all members can list keys without scanning all of them.
+    pub fn has_index(&self) -> bool {
+        self.view.require(Feature::KeyIndex).is_ok()
+    }
+
     /// Returns a page of at most `limit` keys that start with `prefix`, beginning at `cursor`. Blocks for about
     /// ten seconds at most.
     ///
@@ -208,17 +209,31 @@ impl Lister {
                 .because(format!("the page limit is {limit}; it must be at least 1")));
         }
         let deadline = call_deadline();
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        let _permit = if max_keys > SMALL_PAGE_KEYS {
-            let reason = "this node is busy with another listing; try again";
-            let permit = self.listing.try_lock_for(time_left);
-            Some(permit.ok_or_else(|| RefusalKind::Unavailable.because(reason))?)
-        } else {
-            None
+        let page_of = |max_keys| {
+            let limits = PageLimits::new(max_keys, MAX_PAGE_BYTES);
+            list(self, (prefix, cursor), limits, || deadline)
+                .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
         };
-        let limits = PageLimits::new(max_keys, MAX_PAGE_BYTES);
-        list(self, (prefix, cursor), limits, || deadline)
-            .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
+        let has_index = self.has_index();
+        if max_keys <= SMALL_PAGE_KEYS && has_index {
+            return page_of(max_keys);
+        }
+        if let Some(_permit) = self.listing.try_lock() {
+            return page_of(max_keys);
+        }
+        // Callers often ask for a large page although few keys match. They need not wait for another listing.
+        if has_index {
+            let small = page_of(SMALL_PAGE_KEYS)?;
+            if small.cursor.is_none() {
+                return Ok(small);
+            }
+        }
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let Some(_permit) = self.listing.try_lock_for(time_left) else {
+            let reason = "this node is busy with another listing; try again";
+            return Err(RefusalKind::Unavailable.because(reason));
+        };
+        page_of(max_keys)
     }
 }
 
@@ -239,6 +254,7 @@ impl Network for Lister {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::reading::scan::OVERHEAD;
 
     fn keys(names: impl IntoIterator<Item = &'static str>) -> Vec<ListedKey> {
         let key = |name: &str| ListedKey::new(name.into(), 1, 1, None, None);

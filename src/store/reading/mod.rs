@@ -14,5 +14,5 @@
 pub(super) mod fetch;
 pub mod list;
 pub mod network_scan;
-pub(super) mod scan;
+pub(crate) mod scan;
 pub(crate) mod sorted_scan;

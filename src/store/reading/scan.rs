@@ -11,9 +11,10 @@ use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;
 use crate::store::partitions::guard::PartitionGuard;
+use crate::store::placement::Key;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
-use crate::store::table::{Cursor, PAGE, Row, SMALL_PAGE, STRIPES, SortedPage, Span};
+use crate::store::table::{Cursor, PAGE, Row, SMALL_PAGE, STRIPES, Span};
 use crate::store::types::call_deadline;
 use crate::store::versions::Entry;
 use crate::store::wire::refused;
@@ -70,8 +71,6 @@ impl Scanner {
         // While clients keep this node busy, a call scans only one stripe. That takes about a millisecond if the
         // table has a million keys.
         let end = if is_busy { cursor.stripe + 1 } else { STRIPES };
-        // As in a fetch, expired values are deleted first, so that the page does not list them.
-        self.expiry.expire_part(cursor, end)?;
         let span = span_of(range);
         let select = |row: &Row<'_>| {
             // A pending deletion may still be rolled back. It is selected so that the scan notices it below,
@@ -82,7 +81,8 @@ impl Scanner {
             size_if_primary(&routing, row, with_values)
         };
         let table = &self.storage.table;
-        let page = table.page_by(cursor, PAGE, end, |_| true, select);
+        let mut page = table.page_by(cursor, PAGE, end, |_| true, select);
+        self.drop_expired(&mut page.entries, &mut page.unfinished)?;
         self.check_page(placement_id, &page.unfinished)?;
         let listed = self.listed(page.entries, with_values);
         let next_page = page.next.as_ref().map(Into::into);
@@ -108,35 +108,41 @@ impl Scanner {
         let routing = self.settled_in(placement_id)?;
         let is_busy = self.throttle.is_busy(Instant::now());
         let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
-        let read = |span: Span<'_>| {
-            let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
-            let table = &self.storage.table;
-            table.sorted_page(span, (max_keys, max_bytes), select)
-        };
-        let span = span_of(range);
-        let mut page = read(span);
-        if self.delete_expired(&page)? {
-            // The page must not grow into keys whose expiry has not been checked.
-            let limit = page.next.as_deref().or(span.limit);
-            let again = read(Span { limit, ..span });
-            page = SortedPage {
-                next: again.next.or(page.next),
-                ..again
-            };
-        }
+        let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
+        let table = &self.storage.table;
+        let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
+        self.drop_expired(&mut page.entries, &mut page.unfinished)?;
         self.check_page(placement_id, &page.unfinished)?;
         let listed = self.listed(page.entries, with_values);
         Ok(SortedKeys::new(listed, page.next, is_busy))
     }
 
-    /// Deletes the expired values of a page, as a fetch would. Returns true if there were any.
-    fn delete_expired(&self, page: &SortedPage) -> Result<bool, StoreError> {
+    /// Deletes the expired values among the `entries` of a page, as a fetch would, and removes them from the page.
+    /// `unfinished` lists the page's pending writes.
+    fn drop_expired(
+        &self,
+        entries: &mut Vec<(Vec<u8>, Entry)>,
+        unfinished: &mut Vec<(Vec<u8>, i64)>,
+    ) -> Result<(), StoreError> {
         let now = self.view.node.time();
-        let entries = page.entries.iter();
-        let expired = entries.filter(|(_, entry)| entry.has_expired(now));
-        let keys: Vec<&[u8]> = expired.map(|(key, _)| key.as_slice()).collect();
-        self.expiry.expire(keys.iter().copied(), call_deadline())?;
-        Ok(!keys.is_empty())
+        let expired = entries.iter().filter(|(_, entry)| entry.has_expired(now));
+        let expired = expired.map(|(key, _)| key.as_slice());
+        self.expiry.expire(expired, call_deadline())?;
+        entries.retain_mut(|(key, entry)| {
+            if !entry.has_expired(now) {
+                return true;
+            }
+            // The key may have been renewed just in time, and must then be listed.
+            let Some(held) = self.storage.table.look_up(Key::new(key)) else {
+                return false;
+            };
+            if !held.is_finished {
+                unfinished.push((key.clone(), held.entry.version));
+            }
+            *entry = held.entry;
+            !entry.is_tombstone()
+        });
+        Ok(())
     }
 
     /// Checks that a page that has just been read may be sent. `unfinished` lists its pending writes.
@@ -188,6 +194,11 @@ impl Scanner {
         self.guard.check_missing().map_err(String::from)?;
         Ok(routing)
     }
+}
+
+/// Returns the number of bytes that a listed key takes in a page.
+pub(crate) fn size(listed: &ListedKey) -> usize {
+    listed.key.len() + listed.value.as_ref().map_or(0, Vec::len) + OVERHEAD
 }
 
 fn span_of(range: &KeyRange) -> Span<'_> {

@@ -7,9 +7,11 @@
 //! that exists during the whole scan is read exactly once.
 
 use super::network_scan::{Members, Network};
+use super::scan::size;
 use crate::diststore::{KeyRange, ListedKey, SortedKeys, TStoreSyncClient};
 use crate::error::Error;
 use crate::store::cluster::throttle::yield_to_clients;
+use crate::store::table::SMALL_PAGE;
 use crate::store::types::Client;
 use crate::sys::{Instant, processor_time};
 
@@ -17,8 +19,8 @@ use crate::sys::{Instant, processor_time};
 /// page vary widely, and a second step would cost more than the spare keys do.
 const SPARE_KEYS: usize = 24;
 
-/// A step with fewer keys than this puts no noticeable load on the members.
-const LARGE_STEP: usize = 1_000;
+/// A step with fewer bytes than this puts no noticeable load on the members.
+const LARGE_STEP: usize = SMALL_PAGE / 2;
 
 /// A scan in progress.
 pub(crate) struct SortedScan<'a, N> {
@@ -75,7 +77,7 @@ impl<'a, N: Network> SortedScan<'a, N> {
         let is_busy = pages.iter().any(|page| page.busy);
         let (keys, next) = merge(pages);
         self.next = next;
-        if is_busy && keys.len() >= LARGE_STEP && self.next.is_some() {
+        if is_busy && self.next.is_some() && keys.iter().map(size).sum::<usize>() >= LARGE_STEP {
             yield_to_clients(processor_time_before);
         }
         Ok(Some(keys))

@@ -165,7 +165,14 @@ impl Chunks {
     /// Copies the rows of a chunk to a new buffer, without gaps, and leaves room for appending more.
     fn compact(&mut self, number: usize) {
         let chunk = &mut self.chunks[number];
-        let mut bytes = Buffer::zeroed(chunk.used + chunk.used / 2);
+        let mut capacity = chunk.used + chunk.used / 2;
+        // The unwritten pages of a mapping take no memory. A chunk that is still filling up therefore gets room for
+        // all its slots, which saves copying it again and again.
+        if capacity >= Buffer::MIN_MAPPED {
+            let slots_in_use = (self.places.len() - number * SLOTS).min(SLOTS);
+            capacity = capacity * SLOTS / slots_in_use;
+        }
+        let mut bytes = Buffer::zeroed(capacity);
         let mut end = 0;
         for place in self.places[number * SLOTS..].iter_mut().take(SLOTS) {
             let row = &chunk.bytes[place.range()];

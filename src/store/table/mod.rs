@@ -38,7 +38,7 @@ pub use self::pages::Page;
 pub(crate) use self::pages::{PAGE, SMALL_PAGE};
 pub use self::row::Tombstone;
 pub(crate) use self::row::{Row, Usage};
-pub(crate) use self::sorted::{SortedPage, Span};
+pub(crate) use self::sorted::Span;
 
 /// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
 /// small.
@@ -172,20 +172,20 @@ impl Table {
 
     fn apply_row(&self, row: &Row<'_>) -> (Applied, i64) {
         let mut stripe = self.stripe(stripe_at(row.point));
-        let held = stripe.find(row.key());
-        let before = held.map_or(0, |held| held.version);
-        match held {
-            Some(_) if before > row.version => return (Applied::Older(before), before),
-            Some(held) if before == row.version => {
-                return (Applied::Known(held.is_finished()), before);
+        stripe.put_if_newer(row, |held| {
+            let before = held.map_or(0, |held| held.version);
+            match held {
+                Some(_) if before > row.version => return (Applied::Older(before), before),
+                Some(held) if before == row.version => {
+                    return (Applied::Known(held.is_finished()), before);
+                }
+                _ => self.add(row, 1),
             }
-            _ => self.add(row, 1),
-        }
-        if let Some(replaced) = held {
-            self.add(&replaced, -1);
-        }
-        stripe.put(row);
-        (Applied::Kept, before)
+            if let Some(replaced) = held {
+                self.add(&replaced, -1);
+            }
+            (Applied::Kept, before)
+        })
     }
 
     /// Marks the write with `version` as committed, if it is still the key's entry.

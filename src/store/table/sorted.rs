@@ -7,15 +7,19 @@
 
 use super::pages::SCAN_LIMIT;
 use super::row::Row;
-use super::{STRIPES, Table};
+use super::{LOCKED_SCAN, STRIPES, Table};
 use crate::store::versions::{Entry, Value};
 
 /// The number of rows that the first round reads from each stripe. That is enough for a few hundred keys. Each
-/// further round reads twice as many, up to [`MAX_PER_STRIPE`].
+/// further round reads twice as many, until it reads [`LARGE_ROUND`] rows in all.
 const FIRST_PER_STRIPE: usize = 4;
 
 /// Limits the rows that the last round of a page reads in vain.
-const MAX_PER_STRIPE: usize = 32;
+const LARGE_ROUND: usize = 4_096;
+
+/// A page ends after this many rows have been scanned for each key that it may hold. Keys of 32 hexadecimal digits are
+/// not hashed, so a replica can hold long runs of them for which it is not the primary.
+const SCANNED_PER_KEY: usize = 16;
 
 /// The keys that start with `prefix`, from `first` (inclusive) up to `limit` (exclusive).
 #[derive(Debug, Clone, Copy, Default)]
@@ -66,7 +70,7 @@ impl Table {
     /// is locked.
     ///
     /// The page ends when it has `max_keys` rows or `max_bytes` bytes, which must both be positive. It also ends
-    /// after about 50,000 rows have been scanned, so it can be empty without being the last page.
+    /// after too many rows have been scanned, so it can be empty without being the last page.
     pub(crate) fn sorted_page(
         &self,
         span: Span<'_>,
@@ -75,6 +79,9 @@ impl Table {
     ) -> SortedPage {
         let mut page = SortedPage::default();
         let (mut bytes, mut scanned, mut per_stripe) = (0, 0, FIRST_PER_STRIPE);
+        let scan_limit = max_keys
+            .saturating_mul(SCANNED_PER_KEY)
+            .clamp(LARGE_ROUND, SCAN_LIMIT);
         let is_full =
             |page: &SortedPage, bytes| page.entries.len() >= max_keys || bytes >= max_bytes;
         loop {
@@ -90,10 +97,12 @@ impl Table {
             }
             page.next = round.horizon;
             scanned += round.scanned;
-            if page.next.is_none() || is_full(&page, bytes) || scanned >= SCAN_LIMIT {
+            if page.next.is_none() || is_full(&page, bytes) || scanned >= scan_limit {
                 return page;
             }
-            per_stripe = (2 * per_stripe).min(MAX_PER_STRIPE);
+            if round.scanned < LARGE_ROUND {
+                per_stripe = (2 * per_stripe).min(LOCKED_SCAN);
+            }
         }
     }
 

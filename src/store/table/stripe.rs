@@ -53,10 +53,27 @@ impl Stripe {
         slots.map(|slot| self.rows.get(slot))
     }
 
-    /// Stores a row, replacing the row with the same key if there is one.
-    pub fn put(&mut self, row: &Row<'_>) {
+    /// Stores a row unless its key has a row with the same or a higher version. Before that, it passes the key's
+    /// present row to `inspect`, whose result it returns.
+    pub fn put_if_newer<T>(
+        &mut self,
+        row: &Row<'_>,
+        inspect: impl FnOnce(Option<Row<'_>>) -> T,
+    ) -> T {
+        let (position, slot) = self.search(row.key());
+        let held = slot.map(|slot| self.rows.get(slot));
+        let is_newer = held.is_none_or(|held| held.version < row.version);
+        let result = inspect(held);
+        if is_newer {
+            self.put_at((position, slot), row);
+        }
+        result
+    }
+
+    /// Stores a row. `found` is the result of searching for its key.
+    fn put_at(&mut self, found: (Position, Option<Slot>), row: &Row<'_>) {
         let key = row.key();
-        let (slot, was_listed) = match self.search(key) {
+        let (slot, was_listed) = match found {
             (_, Some(slot)) => {
                 let was_listed = self.rows.get(slot).may_have_value();
                 self.rows.replace(slot, row);

@@ -445,6 +445,22 @@ fn a_sorted_page_reads_as_few_rows_in_a_large_table_as_in_a_small_one() {
 }
 
 #[test]
+fn a_sorted_page_ends_soon_in_a_long_run_of_keys_that_are_not_selected() {
+    // These keys are not hashed, so they all belong to one stripe.
+    let table = Table::default();
+    for number in 0..30_000 {
+        table.apply(Key::new(format!("{number:032x}").as_bytes()), entry(1, "v"));
+    }
+    let read = Cell::new(0);
+    let page = table.sorted_page(Span::default(), (100, PAGE), |_| {
+        read.set(read.get() + 1);
+        None
+    });
+    assert!(page.entries.is_empty() && page.next.is_some());
+    assert!(read.get() < 5_000, "{} rows were read", read.get());
+}
+
+#[test]
 fn a_table_takes_no_more_than_its_estimate_and_shrinks_with_its_keys() {
     let table = table_of(20_000);
     let allocated = || {

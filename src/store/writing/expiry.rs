@@ -12,6 +12,9 @@
 //! live needs only eight extra bytes, and other values need none.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use log::debug;
 
 use super::writer::Writer;
 use crate::refusal::{RefusalKind, StoreError};
@@ -20,9 +23,15 @@ use crate::store::placement::Key;
 use crate::store::rebalance::ReadRoute;
 use crate::store::request::{Condition, WriteRequest};
 use crate::store::storage::Storage;
-use crate::store::table::{Cursor, PAGE, Row};
+use crate::store::table::{Cursor, PAGE, Row, STRIPES};
 use crate::store::types::call_deadline;
 use crate::sys::Instant;
+
+/// The pause between two pages of the scan, unless many values have expired.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The number of expired values that the scan deletes together. Clients' writes wait for at most one such batch.
+const BATCH: usize = 1_024;
 
 /// Deletes expired values. It is shared between threads.
 pub(crate) struct Expiry {
@@ -40,25 +49,35 @@ impl Expiry {
         })
     }
 
-    /// Scans one page of the table, from `cursor` up to the stripe `end`, and deletes the expired values in it.
-    /// Returns the cursor of the next page, or None if there is nothing more to scan.
-    ///
-    /// # Errors
-    /// Fails if [`expire`](Expiry::expire) fails.
-    pub fn expire_part(&self, cursor: &Cursor, end: usize) -> Result<Option<Cursor>, StoreError> {
+    /// Deletes the expired values in the page of the table at `cursor`, and moves `cursor` to the next page. Returns
+    /// how long to pause before that page.
+    pub fn expire_page(&self, cursor: &mut Cursor) -> Duration {
         if !self.storage.table.has_expiring() {
-            return Ok(None);
+            return PAUSE;
         }
-        let (table, now) = (&self.storage.table, self.view.node.time());
+        let (table, now, began) = (&self.storage.table, self.view.node.time(), Instant::now());
         // Only the keys are used, so an expired row counts as zero bytes towards the page's size limit.
         let select = |row: &Row<'_>| row.expires_at().filter(|time| *time <= now).map(|_| 0);
-        let page = table.page_by(cursor, PAGE, end, |_| true, select);
+        let page = table.page_by(cursor, PAGE, STRIPES, |_| true, select);
+        // The scan goes on even if a deletion fails. Otherwise one key could keep all later keys from expiring.
+        *cursor = page.next.unwrap_or_default();
         // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
         // answers the reads of a key requests its deletion.
         let is_local = |key: &&[u8]| self.view.read_route(Key::new(key)) == ReadRoute::Local;
         let expired = page.entries.iter().map(|(key, _)| key.as_slice());
-        self.expire(expired.filter(is_local), call_deadline())?;
-        Ok(page.next)
+        let expired: Vec<&[u8]> = expired.filter(is_local).collect();
+        for batch in expired.chunks(BATCH) {
+            if let Err(why) = self.expire(batch.iter().copied(), call_deadline()) {
+                debug!("could not delete expired values: {why}");
+                return PAUSE;
+            }
+        }
+        // While many values have expired, the scan takes up to half of a processor.
+        if expired.len() < BATCH {
+            PAUSE
+        } else {
+            PAUSE.min(began.elapsed())
+        }
     }
 
     /// Deletes the value of each key, provided that the value has expired on the clock of the key's primary.

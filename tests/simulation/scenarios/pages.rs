@@ -1,8 +1,9 @@
 //! Pages of a move or of a listing that were made at a bad moment.
 
 use thrifty_p2p::client::RingClient;
+use thrifty_p2p::diststore::TStoreSyncClient;
 
-use crate::cluster::{Cluster, client, location};
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Trap, ms, sleep};
@@ -70,5 +71,24 @@ fn a_page_and_a_count_by_prefix_do_not_scan_all_keys() {
             );
             assert_eq!(page.cursor.as_ref(), Some(&keys[250]));
         }
+    });
+}
+
+#[test]
+fn a_node_stops_fetching_values_for_a_reply_that_is_full() {
+    simulate(1, || {
+        let _cluster = Cluster::of(2, "--replicas 1");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        let keys = (0..).map(|number| format!("key{number}").into_bytes());
+        let remote = keys.filter(|key| ring.primary(key) == Some(location(2)));
+        let keys: Vec<Vec<u8>> = remote.take(10).collect();
+        for key in &keys {
+            ring.put(key, &vec![0; 600_000]).unwrap();
+        }
+        let calls = || stats(2).unwrap().server.unwrap().calls.unwrap();
+        let before = calls();
+        let results = call(1, |node| node.fetch_many(keys.clone())).unwrap();
+        assert_eq!(results.len(), 1);
+        assert!(calls() - before < 8, "the node has fetched all ten values");
     });
 }

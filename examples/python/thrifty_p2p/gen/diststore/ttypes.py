@@ -1069,7 +1069,7 @@ class Pull(TBase):
      - cursor
      - digests: One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
     the source compares them, the page ends at the end of the stripe.
-     - range_digests: Replaces `digests` if the source knows this field. The page ends at `end_stripe` at the latest.
+     - range_digests: Replaces `digests` if the source knows this field. The page ends at `end_bucket` at the latest.
 
     """
 
