@@ -86,12 +86,18 @@ impl Budget {
         let room = self.room;
         // `FLOOR` is added a second time to cover changes that have been accepted but not yet queued.
         let fits = |bytes| room.fits(FLOOR + waiting + bytes);
+        // The engine may yet copy the earlier pages from its journal into a table. Deletions must still fit then.
+        let after_flush = Room {
+            free: room.free.saturating_sub(self.pages),
+            ..room
+        };
+        let page_fits = |bytes| after_flush.fits(FLOOR + waiting + bytes);
         match need {
             _ if !self.is_full && room.free >= room.reserve + AMPLIFICATION * waiting => true,
             Need::Value => false,
             Need::Deletion => fits(0),
             Need::Page(0) => true,
-            Need::Page(bytes) if self.pages < PAGE_ALLOWANCE && fits(bytes) => {
+            Need::Page(bytes) if self.pages < PAGE_ALLOWANCE && page_fits(bytes) => {
                 self.pages += bytes;
                 true
             }
@@ -126,6 +132,18 @@ mod tests {
         assert_eq!(accepted(101), [false, false, true], "it was full");
         assert_eq!(accepted(104), [true, true, true]);
         assert_eq!(accepted(99), [false, true, true]);
+    }
+
+    #[test]
+    fn pages_leave_room_for_deletions_after_they_are_flushed() {
+        let (mut budget, mut pages) = (Budget::UNLIMITED, 0);
+        budget.update(room(20));
+        while budget.accept(Need::Page(1 << 20), 0) {
+            pages += 1;
+            budget.update(room(20 - pages));
+        }
+        budget.update(room(20 - 2 * pages));
+        assert!(pages > 0 && budget.accept(Need::Deletion, 0), "{pages}");
     }
 
     #[test]
