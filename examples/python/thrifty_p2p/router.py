@@ -28,6 +28,7 @@ from .ring import Ring
 ATTEMPT_TIMEOUT = 5.0  # seconds; longer than the cluster needs to detect a node that hangs
 DETECTION = 4.0  # that detection with a margin; a node that forwards a call may not answer sooner
 UPLOAD_SPEED = 64 * 1024  # bytes per second; an attempt gets extra time to send its bytes at this speed
+LARGE_BATCH = 8  # keys; such a batch goes to the primary of its first key as a whole
 TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
 MAX_WAIT = 5.0  # seconds; the longest time for which a node keeps a long poll waiting
 WAIT_MARGIN = 2.0  # seconds after which the reply to a long poll is overdue
@@ -95,7 +96,8 @@ class Router:
         started = now()
         in_doubt: set[int] = set()  # the indexes of the writes that have an attempt without a result
         # The ids come from the kernel, because forked processes would all repeat a counter.
-        for write, (origin, number) in zip(writes, struct.iter_unpack("qq", os.urandom(16 * len(writes)))):
+        origin, first = struct.unpack("qq", os.urandom(16))
+        for number, write in enumerate(writes, first // 2):
             write.id = write.id or ttypes.WriteId(origin, number)
 
         def attempt(indexes: list[int], node: Connection) -> list[ttypes.WriteResult | None]:
@@ -176,9 +178,17 @@ class Router:
         results: dict[int, T] = {}
         patience = min(ATTEMPT_TIMEOUT, max(self._timeout / 2, DETECTION))  # leaves time for another node
         patience += size / UPLOAD_SPEED
+        # A node divides a batch among the primaries and calls them in parallel, which is faster than doing
+        # so here. Whatever the first attempt leaves open is sent to the primaries directly.
+        is_one_call = len(keys) >= LARGE_BATCH
         while now() < deadline:
             left = [index for index in range(len(keys)) if index not in results]
-            for name, indexes in self._by_node(keys, left, reads, deadline).items():
+            if is_one_call:
+                groups = dict.fromkeys(self._by_node(keys, [0], reads, deadline), left)
+            else:
+                groups = self._by_node(keys, left, reads, deadline)
+            is_one_call = False
+            for name, indexes in groups.items():
                 if now() >= deadline:  # a node without time to reply would count as failed
                     break
                 call = partial(at_serving_node, partial(attempt, indexes))

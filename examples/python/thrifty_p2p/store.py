@@ -75,7 +75,7 @@ class Page(Generic[V]):
 
 
 class Store(Network, Generic[V]):
-    """A client for the key-value store, which sends each request directly to the primary of the key.
+    """A client for the key-value store, which sends each request directly to the primary of a key.
 
     The client can be shared between threads and forked processes. Keys and values can be passed as `str` or
     `bytes`. They are returned as `bytes`, or as `str` if the client was created with `text=True`. The other
