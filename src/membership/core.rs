@@ -107,6 +107,8 @@ pub struct Membership {
     indirect_probes: BTreeMap<Location, IndirectProbe>,
     /// The members whose hosts accepted the connection of the latest failed call.
     accepting: BTreeSet<Location>,
+    /// True while the driver finds that many members accept connections but reply late.
+    is_congested: bool,
     /// The members that have replied to a helper but not to this node, each with that helper and the time
     /// at which the link counts as cut.
     doubted_links: BTreeMap<Location, (Location, Duration)>,
@@ -123,7 +125,8 @@ pub struct Membership {
     /// The members to which a call has failed since any call was last answered, with the time of the first
     /// such failure.
     unanswered: BTreeMap<Location, Duration>,
-    /// The duration of the fastest exchange with the current generation of each member.
+    /// The duration of the fastest exchange with each member since its process is last known to have exited. A new
+    /// generation does not reset it, because a slow member gets one each time it is declared down.
     fastest_exchanges: BTreeMap<Location, Duration>,
     /// For each member that was declared gone, its last incarnation and the time until which gossip
     /// about it is ignored.
@@ -203,6 +206,7 @@ impl Membership {
             timers: Timers::default(),
             indirect_probes: BTreeMap::new(),
             accepting: BTreeSet::new(),
+            is_congested: false,
             doubted_links: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             out_of_reach: BTreeMap::new(),

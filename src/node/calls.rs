@@ -67,7 +67,7 @@ impl Node {
 
     /// Returns true if `location` replies to a ping. Blocks for up to the timeout of an indirect probe.
     pub(crate) fn ping(&self, location: &Location) -> bool {
-        let timeout = config::PING_REQ_TIMEOUT;
+        let timeout = self.patient(config::PING_REQ_TIMEOUT);
         self.call(timeout, location, |peer| peer.ping()).is_ok()
     }
 

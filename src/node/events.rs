@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::time::Duration;
 
 use super::Node;
 use crate::membership::Event;
@@ -40,7 +41,7 @@ impl Node {
     pub(super) fn next_events(&self) -> Option<PendingEvents> {
         let mut state = self.shared.state.lock();
         while !state.stopped && state.events == PendingEvents::default() {
-            self.shared.event_added.wait(&mut state);
+            self.shared.event_added.wait_for(&mut state, Duration::MAX);
         }
         (!state.stopped).then(|| mem::take(&mut state.events))
     }

@@ -22,6 +22,7 @@ mod addresses;
 mod callback;
 mod calls;
 mod clock;
+mod congestion;
 mod driver;
 mod events;
 mod exchange;
@@ -50,6 +51,7 @@ use crate::rpc::dialer::Dialer;
 use crate::rpc::tls::identity::{Identity, TlsStatus};
 
 pub use self::activity::Count;
+pub(crate) use self::congestion::PATIENCE;
 pub use self::health::Vitals;
 
 /// A member of a cluster. Cloning is cheap, and clones refer to the same node.

@@ -14,9 +14,12 @@ impl Node {
         self.request_review(location);
     }
 
-    /// Reports that a call to `location` is slow, so that the member is probed immediately. Does not
-    /// block.
+    /// Reports that a call to `location` is slow, so that the member is probed immediately, unless this node is
+    /// congested. Does not block.
     pub(crate) fn report_slow(&self, location: &Location) {
+        if self.is_congested() {
+            return;
+        }
         let failure = Failure::NoReply;
         self.decide(|membership, now| membership.report_unreachable(now, location, failure));
     }

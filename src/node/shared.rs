@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
+use super::congestion::Congestion;
 use super::events::PendingEvents;
 use super::health::Health;
 use super::local_peers::LocalPeers;
@@ -19,7 +20,8 @@ use crate::hash_ring::HashRing;
 use crate::location::Location;
 use crate::membership::{Config, Event, EventKind, Membership, Now, RejectReason, Tags};
 use crate::sys::{
-    ArcSwap, Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time,
+    ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex, random_bits,
+    thread::JoinHandle, unix_time,
 };
 
 /// A node that has not heard from another member for this long is isolated, which means that it may
@@ -36,11 +38,11 @@ pub(super) struct Shared {
     pub time_offset: AtomicI64,
     pub date_skew: AtomicI64,
     /// Guards the membership and the state derived from it. Never held during a call or while logging.
-    pub state: Mutex<State>,
+    pub state: UnfairMutex<State>,
     /// Notified when the driver may have to wake earlier, and when the view has changed.
-    pub changed: Condvar,
+    pub changed: UnfairCondvar,
     /// Notified when there is an event for the event thread, and when the node stops.
-    pub event_added: Condvar,
+    pub event_added: UnfairCondvar,
     /// Replaced by the driver.
     view: ArcSwap<View>,
     /// The start time of the latest call that another member answered, in milliseconds since the node
@@ -59,6 +61,7 @@ pub(super) struct Shared {
     pub requires_proof: AtomicBool,
     /// The state of the health checks.
     pub health: Health,
+    pub congestion: Congestion,
     /// The node's counters and event history.
     pub activity: Activity,
     /// The node's own threads, joined when it stops.
@@ -176,7 +179,7 @@ impl Shared {
             time_offset: AtomicI64::new(clock.time),
             date_skew: AtomicI64::new(clock.skew()),
             generation: AtomicI64::new(membership.generation()),
-            state: Mutex::new(State {
+            state: UnfairMutex::new(State {
                 membership,
                 clock,
                 doubts_time: false,
@@ -196,14 +199,15 @@ impl Shared {
                 published: 0,
                 stopped: false,
             }),
-            changed: Condvar::new(),
-            event_added: Condvar::new(),
+            changed: UnfairCondvar::default(),
+            event_added: UnfairCondvar::default(),
             view: ArcSwap::from_pointee(view),
             contact_at: AtomicU64::new(0),
             isolations: AtomicU64::new(0),
             local_peers,
             requires_proof: AtomicBool::new(false),
             health: Health::default(),
+            congestion: Congestion::default(),
             activity: Activity::new(now.unix_millis),
             threads: Mutex::default(),
         }
@@ -233,7 +237,7 @@ impl Shared {
     /// Publishes the changes of the collected events. The view is replaced first, and then the events
     /// are passed on. Only the driver calls this, so rings are computed one at a time even though the
     /// lock is released during the computation. Returns the reacquired lock.
-    pub fn publish<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+    pub fn publish<'a>(&'a self, mut state: UnfairGuard<'a, State>) -> UnfairGuard<'a, State> {
         while state.membership.take_new_leaver() || !state.new_events.is_empty() {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
             let live = state.membership.live();

@@ -15,6 +15,8 @@ mod random;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod simulated;
+#[cfg(any(test, not(feature = "testing")))]
+mod unfair;
 mod wait;
 
 pub(crate) use buffer::Buffer;
@@ -27,8 +29,10 @@ pub(crate) use random::random_bits;
 pub(crate) use wait::wait_while;
 
 #[cfg(feature = "testing")]
+pub(crate) use parking_lot::MutexGuard as UnfairGuard;
+#[cfg(feature = "testing")]
 pub(crate) use simulated::{
-    locks::{ArcSwap, Condvar, Mutex},
+    locks::{ArcSwap, Condvar, Condvar as UnfairCondvar, Mutex, Mutex as UnfairMutex},
     mpsc,
     net::{TcpListener, TcpStream, listen, reset_on_close, resolve, send_now, wait_readable},
     process, thread,
@@ -40,4 +44,5 @@ pub(crate) use {
     parking_lot::{Condvar, Mutex},
     std::net::{TcpListener, TcpStream},
     std::{process, sync::mpsc, thread},
+    unfair::{UnfairCondvar, UnfairGuard, UnfairMutex},
 };

@@ -6,6 +6,7 @@ use log::info;
 
 use crate::cluster::Cluster;
 use crate::kernel::{self, Firewall, Health, Host, NetworkFault, ProcessorFault, any, ms};
+use crate::meter::RECOVERY_TIME;
 
 /// A fault of one host. It survives restarts of the node, and lasts until it is repaired.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -38,6 +39,15 @@ impl Defect {
         any(&defects)
     }
 
+    /// Returns the time within which the other nodes must recover. The guide's page on half-alive nodes explains
+    /// why a very slow processor can take longer.
+    pub fn recovery_time(self) -> Duration {
+        match self {
+            Defect::Processor(ProcessorFault::Slow(step)) if step >= ms(50) => 2 * RECOVERY_TIME,
+            _ => RECOVERY_TIME,
+        }
+    }
+
     /// Gives `host` this defect, in place of any other defect of the same part.
     pub fn inflict(self, cluster: &Cluster, host: Host) {
         info!("gives .{host} a defect: {self:?}");
@@ -54,19 +64,5 @@ impl Defect {
         kernel::set_interface(host, None);
         kernel::set_processor(host, None);
         cluster.set_disk(host, Health::Good);
-    }
-
-    /// Replaces the two defects for which the health checks do not keep their promise, as the guide's page on
-    /// half-alive nodes explains, by milder ones.
-    pub fn covered(self) -> Defect {
-        match self {
-            Defect::Network(NetworkFault::Bandwidth(10_000)) => {
-                Defect::Network(NetworkFault::Bandwidth(1_000_000))
-            }
-            Defect::Processor(ProcessorFault::Slow(_)) => {
-                Defect::Processor(ProcessorFault::Slow(ms(1)))
-            }
-            other => other,
-        }
     }
 }

@@ -28,7 +28,10 @@ impl Membership {
     pub(super) fn run_timers(&mut self) {
         while let Some(location) = self.timers.pop_due(self.now.monotonic) {
             match self.table.get(&location).cloned() {
-                Some(member) if member.status == Status::Suspect && self.is_unfit_to_judge() => {
+                Some(member)
+                    if member.status == Status::Suspect
+                        && self.must_postpone_removal(&location) =>
+                {
                     let deadline = self.now.monotonic + config::PROBE_INTERVAL;
                     self.timers.set(&location, deadline);
                 }
@@ -59,9 +62,6 @@ impl Membership {
         self.timers.cancel(location);
         let suspect_since = self.suspect_since.remove(location);
         let is_new_generation = before.is_some_and(|before| before.generation != member.generation);
-        if is_new_generation {
-            self.fastest_exchanges.remove(location);
-        }
         // This node's own fault outlives a change of its generation, for example after a long pause.
         if member.status != Status::Down || (is_new_generation && *location != self.me) {
             self.faults.remove(location);
@@ -83,6 +83,7 @@ impl Membership {
             Status::Down => self.on_down(member, suspect_since),
             Status::Left => {
                 self.has_new_leaver = true;
+                self.fastest_exchanges.remove(location);
                 self.remove_from_ring(location, EventKind::Left);
                 self.keep_record(location, config::LEFT_RETENTION);
             }

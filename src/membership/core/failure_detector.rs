@@ -72,6 +72,11 @@ impl Membership {
         }
     }
 
+    /// Records whether many members are accepting connections but replying late.
+    pub(crate) fn set_congested(&mut self, is_congested: bool) {
+        self.is_congested = is_congested;
+    }
+
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
         if self.ring.contains(&call.peer) {
@@ -185,6 +190,7 @@ impl Membership {
         let was_out_of_reach = self.out_of_reach.remove(location).is_some();
         if was_out_of_reach {
             self.faults.remove(location);
+            self.fastest_exchanges.remove(location);
             self.push_event(location, EventKind::Exited);
         }
         was_out_of_reach

@@ -11,6 +11,10 @@ use crate::membership::member::{Member, Status};
 /// is called but gets no answer can receive connections, but cannot open any.
 pub(super) const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
 
+/// The time from SUSPECT to DOWN if the member accepts connections and this node is congested. If the cause is this
+/// node's own link, the others can take it out of service in this time. It would otherwise go on without them.
+const CONGESTED_SUSPECT_TIMEOUT: Duration = Duration::from_secs(20);
+
 impl Membership {
     /// Returns the location of this node.
     pub fn me(&self) -> &Location {
@@ -75,8 +79,8 @@ impl Membership {
         self.contacts.get(location).copied()
     }
 
-    /// Returns the duration of the fastest exchange with the current generation of a member, which shows how
-    /// far away the member is. Returns `None` if this node has not called it yet.
+    /// Returns the duration of the fastest exchange with a member, which shows how far away the
+    /// member is. Returns `None` if this node has not called it yet.
     pub(crate) fn fastest_exchange(&self, location: &Location) -> Option<Duration> {
         self.fastest_exchanges.get(location).copied()
     }
@@ -138,5 +142,14 @@ impl Membership {
         let mut recent_calls = calls.filter(|call| self.now.monotonic < call.at + ONE_WAY_TIME);
         self.has_withdrawn()
             || failing_since.is_some_and(|since| recent_calls.any(|call| call.at > since))
+    }
+
+    /// Returns true if the `suspect`, whose timeout has expired, must not be declared DOWN yet.
+    pub(super) fn must_postpone_removal(&self, suspect: &Location) -> bool {
+        let is_recent = |since: &Duration| self.now.monotonic < *since + CONGESTED_SUSPECT_TIMEOUT;
+        let is_excused = self.is_congested
+            && self.accepting.contains(suspect)
+            && self.suspect_since.get(suspect).is_some_and(is_recent);
+        is_excused || self.is_unfit_to_judge()
     }
 }

@@ -91,6 +91,7 @@ impl Node {
     /// judge, and its probes would add to the load that makes everybody look slow.
     fn is_fit_to_examine(&self) -> bool {
         let overloaded_at = *self.shared.health.overloaded_at.lock();
-        !self.is_out_of_service() && overloaded_at.is_none_or(|at| at.elapsed() >= OVERLOAD_PAUSE)
+        let is_overloaded = overloaded_at.is_some_and(|at| at.elapsed() < OVERLOAD_PAUSE);
+        !self.is_out_of_service() && !is_overloaded && !self.is_congested()
     }
 }

@@ -27,7 +27,7 @@ use crate::store::features::{FEATURE_LEVEL, Feature};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
-use crate::sys::{ArcSwap, Condvar, Instant, Mutex, MutexGuard};
+use crate::sys::{ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex};
 
 /// The pause between two attempts of a call. A change to the rebalance ends the pause early.
 const RETRY: Duration = Duration::from_millis(10);
@@ -44,7 +44,7 @@ pub(crate) struct View {
     /// The number of times that calls have been retried.
     pub retries: AtomicU64,
     storage: Arc<Storage>,
-    rebalance: Mutex<Rebalance>,
+    rebalance: UnfairMutex<Rebalance>,
     /// The latest membership revision that has been applied to the rebalance.
     rebalanced_revision: AtomicU64,
     routing: ArcSwap<Routing>,
@@ -75,7 +75,7 @@ impl View {
             retries: AtomicU64::new(0),
             storage: storage.clone(),
             routing: ArcSwap::from_pointee(state.routing()),
-            rebalance: Mutex::new(state),
+            rebalance: UnfairMutex::new(state),
             rebalanced_revision: AtomicU64::new(revision),
             changes: ChangeSignal::default(),
             quorum_until: AtomicU64::new(u64::MAX),
@@ -339,7 +339,7 @@ impl View {
 
 /// Holds the rebalance lock. If the rebalance has changed, dropping the guard publishes a new snapshot.
 pub(crate) struct RebalanceGuard<'a> {
-    guard: MutexGuard<'a, Rebalance>,
+    guard: UnfairGuard<'a, Rebalance>,
     /// The rebalance's change count when the last snapshot was published.
     before: u64,
     view: &'a View,
@@ -385,8 +385,8 @@ impl Drop for RebalanceGuard<'_> {
 /// Counts the changes to the rebalance, and wakes the threads that are waiting for one.
 #[derive(Default)]
 struct ChangeSignal {
-    count: Mutex<u64>,
-    changed: Condvar,
+    count: UnfairMutex<u64>,
+    changed: UnfairCondvar,
 }
 
 impl ChangeSignal {

@@ -2,9 +2,11 @@
 //!
 //! The core does no I/O. Time and randomness are passed in as arguments, and all times are milliseconds on
 //! this node's clock. This file has the state and the outputs. `inputs` handles ticks and messages,
-//! `epoch` chooses the next configuration, and `relay` saves calls while there is nothing to choose.
+//! and `epoch` chooses the next configuration. `hubs` saves calls during a decision, and `relay` saves calls while
+//! there is nothing to decide.
 
 mod epoch;
+mod hubs;
 mod inputs;
 mod relay;
 
@@ -50,6 +52,8 @@ pub struct Core {
     /// While a decision is due, the highest known ballot and when this node began waiting for it to finish.
     waiting: Option<(Ballot, u64)>,
     has_said_goodbye: bool,
+    /// How long a member must be silent before this node wants it removed.
+    tolerated_silence: u64,
 }
 
 impl Core {
@@ -85,6 +89,7 @@ impl Core {
             refuses_at: None,
             waiting: None,
             has_said_goodbye: false,
+            tolerated_silence: SILENCE_MS,
         }
     }
 
@@ -182,7 +187,7 @@ impl Core {
     }
 
     /// Returns the part of this node's report that is the same for every receiver. Whenever it changes, the
-    /// caller should send it to the other nodes immediately.
+    /// caller should send it to the other nodes, and at once to those for which it is urgent (see `hubs`).
     pub fn report(&self, now: u64) -> Report {
         Report {
             sender: self.me.clone(),
@@ -211,7 +216,7 @@ impl Core {
         if !can_judge {
             return Vec::new();
         }
-        self.unreachable_members(now, SILENCE_MS)
+        self.unreachable_members(now, self.tolerated_silence)
             .map(|member| member.voter)
             .collect()
     }

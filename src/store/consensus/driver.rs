@@ -25,21 +25,24 @@ use super::wire::{from_report, to_report};
 use crate::diststore::{self as wire, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
-use crate::node::Node;
+use crate::node::{Node, PATIENCE};
 use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::rpc::pool::Pool;
 use crate::shutdown::Shutdown;
 use crate::store::placement::NodeId;
 use crate::store::types::{Client, PEER_TIMEOUTS, Refusal};
-use crate::sys::{Condvar, Instant, Mutex, random_bits, thread, wait_while};
+use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
 
 /// The time between two ticks.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The time between two calls to a node while this node's report does not change. It is an eighth of a lease,
-/// so several calls can fail before the lease expires.
+/// The usual time between two calls to a node while this node's report does not change. It is an eighth of a
+/// lease, so several calls can fail before the lease expires.
 const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time between two calls in a large cluster if neither node is a hub, whether or not the report changes.
+const SLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a caller thread sleeps at a time while its node needs no regular calls. Any change wakes it.
 const REST: Duration = Duration::from_secs(60);
@@ -69,9 +72,9 @@ pub struct Consensus {
     stopped: Shutdown,
     calls: Pool<Client>,
     /// Guards the core and its file.
-    state: Mutex<State>,
+    state: UnfairMutex<State>,
     /// Notified when this node's report or the resting targets change, so that the caller threads act on it.
-    changed: Condvar,
+    changed: UnfairCondvar,
     /// The published lease status. It is replaced only while `state` is locked.
     agreement: Arc<Agreement>,
 }
@@ -108,8 +111,8 @@ impl Consensus {
             node,
             host,
             stopped,
-            state: Mutex::default(),
-            changed: Condvar::new(),
+            state: UnfairMutex::default(),
+            changed: UnfairCondvar::default(),
             agreement,
         })
     }
@@ -253,6 +256,10 @@ impl Consensus {
             self.exchange(to);
             while self.agreement.lease_status().is_some_and(must_vote) {
                 thread::sleep(TICK / 5);
+                let is_urgent = self.step(|core, now| core.is_urgent(now, to)) != Some(false);
+                if !is_urgent {
+                    thread::sleep(INTERVAL);
+                }
                 self.exchange(to);
             }
         });
@@ -262,7 +269,13 @@ impl Consensus {
     fn tick(&self) -> Option<BTreeSet<Location>> {
         let view = self.host.local_view()?;
         self.state.lock().is_enabled = true;
+        let patience = if self.node.is_congested() {
+            PATIENCE
+        } else {
+            1
+        };
         let (targets, resting_targets) = self.step(|core, now| {
+            core.set_patience(patience);
             core.tick(now, view, random_bits() as u64);
             (core.targets(), core.resting_targets())
         })?;
@@ -279,18 +292,24 @@ impl Consensus {
         let mut state = self.state.lock();
         let is_target = |core: &Core| core.targets().contains(to);
         while !self.stopped.is_requested() && state.core.as_ref().is_some_and(is_target) {
-            // Copy the report before the call. If it changes during the call, the next call is made at once.
-            let (sent, next_call_at) = (state.report.clone(), Instant::now() + INTERVAL);
+            // Copy the report before the call, so that a change during the call is noticed.
+            let (sent, called_at) = (state.report.clone(), Instant::now());
             drop(state);
             // A firewall may keep open connections working but reject the new ones that the store needs. The
             // member would then look reachable. So if it is suspected, test it with a new connection.
-            if self.node.is_doubted(to) {
+            if self.node.is_doubted(to) && !self.node.is_congested() {
                 self.calls.close_all(to);
             }
             self.exchange(to);
             state = self.state.lock();
             let is_idle = |state: &mut State| state.report == sent && !self.stopped.is_requested();
-            wait_while(&self.changed, &mut state, next_call_at, is_idle);
+            let can_wait = |state: &mut State| self.can_wait(state, to);
+            let is_quiet = |state: &mut State| is_idle(state) || can_wait(state);
+            let left_of = |interval: Duration| interval.saturating_sub(called_at.elapsed());
+            self.changed
+                .wait_while_for(&mut state, is_quiet, left_of(INTERVAL));
+            self.changed
+                .wait_while_for(&mut state, can_wait, left_of(SLOW_INTERVAL));
             while is_idle(&mut state) && state.resting_targets.contains(to) {
                 self.changed.wait_for(&mut state, REST);
             }
@@ -301,6 +320,12 @@ impl Consensus {
         if !self.stopped.is_requested() {
             self.calls.close_all(to);
         }
+    }
+
+    /// Returns true if the node at `to` need not hear of a change before the next regular call.
+    fn can_wait(&self, state: &State, to: &Location) -> bool {
+        let is_urgent = |core: &Core| core.is_urgent(self.agreement.now(), to);
+        !self.stopped.is_requested() && !state.core.as_ref().is_none_or(is_urgent)
     }
 
     /// Sends this node's report to the node at `to`, and passes the reply to the core.
@@ -361,6 +386,9 @@ impl Consensus {
             self.changed.notify_all();
         }
         // Publishing under the lock prevents a slower thread from replacing this status with an older one.
+        if self.agreement.lease_status() == status {
+            return Some(decided);
+        }
         let before = self.agreement.replace(status.clone());
         drop(guard);
         if !self.stopped.is_requested() {

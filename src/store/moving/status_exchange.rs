@@ -27,6 +27,10 @@ use crate::sys::Instant;
 /// The interval at which lagging peers are polled, in case a status was lost.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// If more peers than this are lagging, they are polled less often. Polls would otherwise take the processor time
+/// that those peers need to catch up.
+const POLLS_PER_INTERVAL: usize = 6;
+
 /// The interval at which the status thread checks whether this node has been isolated.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -69,14 +73,15 @@ impl StatusExchange {
             let placement_id = rebalance.current().id();
             let state = (placement_id, rebalance.phase(), rebalance.is_serving());
             let is_changed = announced != Some(state);
-            let is_due = polled_at.elapsed() >= POLL_INTERVAL;
-            let peers = if is_changed {
+            let mut peers = if is_changed {
                 rebalance.peers()
-            } else if is_due {
-                rebalance.lagging_peers()
             } else {
-                Vec::new()
+                rebalance.lagging_peers()
             };
+            let pause = POLL_INTERVAL * peers.len().div_ceil(POLLS_PER_INTERVAL) as u32;
+            if !is_changed && polled_at.elapsed() < pause {
+                peers.clear();
+            }
             let awaited = rebalance.awaited();
             drop(rebalance);
             if awaited != reported_awaited && !awaited.is_empty() {

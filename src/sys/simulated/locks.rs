@@ -111,10 +111,6 @@ impl Condvar {
         }
     }
 
-    pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
-        self.wait_for(guard, Duration::MAX);
-    }
-
     pub fn wait_for<T>(
         &self,
         guard: &mut MutexGuard<'_, T>,

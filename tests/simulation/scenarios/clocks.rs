@@ -141,11 +141,7 @@ fn the_later_write_of_a_split_wins_whatever_the_clocks_say_and_the_loss_is_count
         cluster.heal();
         cluster.settle();
         check(2, b"later");
-        assert!(
-            eventually(ms(1_000), || losses() == KEYS.len() as i64),
-            "{}",
-            losses()
-        );
+        assert_eq!(losses(), KEYS.len() as i64);
     });
 }
 

@@ -76,13 +76,17 @@ impl Trial {
 
     /// Causes a fault, and checks that the healthy nodes recover in time and keep serving.
     fn assert_recovery_from(&mut self, fault: impl FnOnce(&mut Cluster, Host)) {
+        self.assert_recovery_within(RECOVERY_TIME, fault);
+    }
+
+    fn assert_recovery_within(&mut self, time: Duration, fault: impl FnOnce(&mut Cluster, Host)) {
         let meter = Meter::start(&self.workload, &self.healthy);
         let former = meter.measure();
         self.workload.rush();
         sleep(up_to(20));
         let began = now();
         fault(&mut self.cluster, self.bad);
-        sleep(RECOVERY_TIME.saturating_sub(now() - began));
+        sleep(time.saturating_sub(now() - began));
         meter.assert_half_of(former, amount(2, 6));
     }
 
@@ -118,7 +122,8 @@ impl Trial {
 fn assert_survives(defect: Defect, options: &str, reasons: &[&str]) {
     in_both_modes(|mode, nodes| {
         let mut trial = Trial::start(nodes, &format!("{mode} {options}"));
-        trial.assert_recovery_from(|cluster, bad| defect.inflict(cluster, bad));
+        let time = defect.recovery_time();
+        trial.assert_recovery_within(time, |cluster, bad| defect.inflict(cluster, bad));
         assert_eq!(
             hosts_that_logged(WITHDRAWAL),
             [trial.bad],
@@ -198,6 +203,22 @@ fn the_others_go_on_when_a_node_is_starved() {
 }
 
 #[test]
+fn the_others_go_on_when_a_node_has_a_slow_processor() {
+    long_test!();
+    let reasons = [
+        "its replies take",
+        "it does not reply",
+        "it answers small messages",
+        "it keeps losing contact",
+    ];
+    assert_survives(
+        Defect::Processor(ProcessorFault::Slow(ms(50))),
+        "",
+        &reasons,
+    );
+}
+
+#[test]
 fn the_others_go_on_when_a_node_loses_large_packets() {
     long_test!();
     let reason = "it answers small messages but not large ones";
@@ -215,6 +236,18 @@ fn the_others_go_on_when_a_node_has_little_bandwidth() {
         "it does not reply",
     ];
     assert_survives(Defect::Network(Bandwidth(40_000)), "", &reasons);
+}
+
+#[test]
+fn the_others_go_on_when_a_node_has_almost_no_bandwidth() {
+    long_test!();
+    // Such a link acts as a network partition, so keys stay linearizable in only one of the modes.
+    in_both_modes(|_, nodes| {
+        let mut trial = Trial::start(nodes, "--on-split stop");
+        let defect = Defect::Network(Bandwidth(10_000));
+        trial.assert_recovery_from(|cluster, bad| defect.inflict(cluster, bad));
+        trial.finish();
+    });
 }
 
 /// Starts a joiner that advertises the host `advertised`, where nobody reaches it.
@@ -403,13 +436,15 @@ fn a_node_that_is_out_of_service_exits_at_once_when_it_is_told_to_leave() {
         trial.cluster.interrupt(trial.bad);
         assert!(eventually(ms(6_000), || trial.cluster.end(trial.bad) == Some(0)));
         trial.cluster.settle();
-        for host in &trial.healthy {
+        let has_forgotten = |host: &Host| {
             let stats = stats(*host).unwrap();
-            assert_eq!(
-                (stats.out_of_service, stats.silent),
-                (Some([].into()), Some(vec![]))
-            );
-        }
+            (stats.out_of_service, stats.silent) == (Some([].into()), Some(vec![]))
+        };
+        // Some nodes learn of the exit only from gossip.
+        assert!(eventually(ms(3_000), || trial
+            .healthy
+            .iter()
+            .all(has_forgotten)));
         trial.finish();
     });
 }
@@ -425,6 +460,21 @@ fn a_node_that_has_hung_once_returns_without_a_probation() {
         sleep(RECOVERY_TIME);
         assert_nobody_was_removed();
         cluster.settle();
+    });
+}
+
+#[test]
+fn a_node_whose_peers_all_hang_goes_on_without_them_in_the_end() {
+    long_test!();
+    simulate_seeds(2, |_| {
+        let cluster = Cluster::of(3, "");
+        cluster.stop(2);
+        cluster.stop(3);
+        // At first the node assumes that the fault is its own.
+        sleep(ms(15_000));
+        assert_eq!(ring_at(1), locations(&[1, 2, 3]));
+        assert!(eventually(ms(15_000), || ring_at(1) == locations(&[1])));
+        client(1).put(b"key", b"value").unwrap();
     });
 }
 

@@ -7,6 +7,8 @@
 //! In liveness mode, the last episode never repairs the faults of one node. The other nodes must recover
 //! anyway.
 
+use std::time::Duration;
+
 use log::info;
 
 use crate::cluster::{Cluster, DATABASE};
@@ -33,8 +35,6 @@ enum Fault {
     Swap,
     /// Any [`Defect`].
     Defective,
-    /// A defect from which the other nodes must recover although it is never repaired.
-    StaysDefective,
     Leave,
     Join,
     /// Starts the nodes again that have crashed in this episode.
@@ -71,6 +71,8 @@ struct Scenario {
     members: Vec<Host>,
     /// What the current episode has done to nodes.
     hit: Vec<(Fault, Host)>,
+    /// The time within which the other nodes must recover from the latest defect.
+    recovery_time: Duration,
 }
 
 fn run(seed: u64, options: &str, faults: &[Fault]) {
@@ -85,17 +87,12 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     let mut scenario = run_episodes(seed, options, faults);
     let former = Meter::start(&scenario.workload, &scenario.members).measure();
     let mut lasting = vec![
-        StaysDefective,
-        StaysDefective,
-        StaysDefective,
-        StaysDefective,
-        StaysDefective,
-        Hang,
-        PowerOff,
+        Defective, Defective, Defective, Defective, Defective, Hang, PowerOff,
     ];
     if scenario.cluster.has_disks() {
         lasting.push(StallDisk);
     }
+    scenario.recovery_time = RECOVERY_TIME;
     scenario.strike(any(&lasting));
     let (fault, victim) = scenario.hit[0];
     // The lasting fault counts as a loss, so that the other faults stay within what the store can bear.
@@ -115,7 +112,7 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     let mut healthy = scenario.cluster.running();
     healthy.retain(|host| *host != victim);
     let meter = Meter::start(&scenario.workload, &healthy);
-    sleep(RECOVERY_TIME);
+    sleep(scenario.recovery_time);
     meter.assert_half_of(former, amount(2, 6));
     drop(meter);
     // The final checks involve every running node.
@@ -136,6 +133,7 @@ fn run_episodes(seed: u64, options: &str, faults: &[Fault]) -> Scenario {
         cluster,
         replicas,
         hit: Vec::new(),
+        recovery_time: RECOVERY_TIME,
     };
     // The reads of a watcher commit pending writes early, which could hide a bug. Some seeds therefore have none.
     if seed % 2 == 1 {
@@ -186,9 +184,8 @@ impl Scenario {
             Restart => true,
             _ if sound == 0 => false,
             // Two nodes whose ports are closed have no way to each other.
-            Defective | StaysDefective if self.has_had(&[Defective]) => false,
-            Kill | PowerOff | Hang | Sleep | Swap | Defective | StaysDefective | Isolate
-            | FailDisk | LoseDisk => {
+            Defective if self.has_had(&[Defective]) => false,
+            Kill | PowerOff | Hang | Sleep | Swap | Defective | Isolate | FailDisk | LoseDisk => {
                 let keeps_owner = lost + 1 < self.replicas && sound > 1;
                 keeps_owner && keeps_quorum(lost + 1) && !self.has_had(&[Cut])
             }
@@ -243,8 +240,11 @@ impl Scenario {
                 self.workload.probe(host);
             }
             Swap => cluster.let_swap(Some(host)),
-            Defective => Defect::any(cluster).inflict(cluster, host),
-            StaysDefective => Defect::any(cluster).covered().inflict(cluster, host),
+            Defective => {
+                let defect = Defect::any(cluster);
+                self.recovery_time = defect.recovery_time();
+                defect.inflict(cluster, host);
+            }
             Leave => cluster.interrupt(host),
             Join => {
                 host = cluster.new_host();

@@ -5,8 +5,9 @@ use std::time::Duration;
 use log::info;
 
 use crate::cluster::{Cluster, client, stats};
+use crate::defect::Defect;
 use crate::kernel::Link::{self, Delays, DelaysCalls, Drops};
-use crate::kernel::{Host, eventually, ms, now, sleep, up_to, wait_for_call};
+use crate::kernel::{Host, ProcessorFault, eventually, ms, now, sleep, up_to, wait_for_call};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
 use crate::story::hosts_that_logged;
@@ -46,6 +47,40 @@ fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
         let hosts = cluster.running();
         cluster.spoil(&hosts, &hosts, Delays(ms(40)));
         assert_at_rest(&cluster);
+    });
+}
+
+#[test]
+fn a_decision_in_a_large_cluster_adds_few_reports_to_the_regular_ones() {
+    long_test!();
+    simulate(1, || {
+        let cluster = Cluster::of(12, STOP);
+        sleep(CALM);
+        cluster.interrupt(12);
+        let (reports, pairs) = (reports_per_second(), 12 * 11);
+        assert!(reports < 6 * pairs, "{reports} reports");
+        cluster.settle();
+    });
+}
+
+#[test]
+fn a_large_cluster_that_is_short_of_processor_time_keeps_its_members() {
+    long_test!();
+    simulate(1, || {
+        let mut cluster = Cluster::of(10, STOP);
+        for host in cluster.running() {
+            Defect::Processor(ProcessorFault::Slow(ms(4))).inflict(&cluster, host);
+        }
+        let leavers = 8..=10;
+        leavers.clone().for_each(|host| cluster.interrupt(host));
+        for host in leavers {
+            assert_eq!(cluster.wait_for_end(host), 0);
+            cluster.start(host);
+        }
+        cluster.settle();
+        for alarm in ["is cut", "it is down", "out of service"] {
+            assert!(hosts_that_logged(alarm).is_empty(), "{alarm}");
+        }
     });
 }
 

@@ -7,7 +7,7 @@ use crate::location::Location;
 use crate::store::consensus::configuration::{
     Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
 };
-use crate::store::consensus::peer_reports::{CONTACT_MS, Direction};
+use crate::store::consensus::peer_reports::{CONTACT_MS, Direction, SILENCE_MS};
 use crate::store::consensus::report::Report;
 use crate::store::consensus::state::LocalView;
 use crate::store::placement::NodeId;
@@ -36,6 +36,11 @@ impl Core {
         self.view = view;
         self.note_contact(now);
         self.advance(now, random);
+    }
+
+    /// Makes this node tolerate `factor` times the usual silence of a member.
+    pub(crate) fn set_patience(&mut self, factor: u32) {
+        self.tolerated_silence = SILENCE_MS * u64::from(factor);
     }
 
     /// Handles another node's report and returns the reply, which may include a grant towards that node's
