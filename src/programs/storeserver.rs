@@ -102,11 +102,11 @@ struct Options {
     #[arg(long, value_name = "MILLIS", default_value_t = 0, hide = true)]
     page_delay: u64,
 
-    #[command(flatten)]
-    node: NodeOptions,
-
     #[command(flatten, next_help_heading = "Redis protocol")]
     redis: RedisOptions,
+
+    #[command(flatten, next_help_heading = None)]
+    node: NodeOptions,
 }
 
 /// Runs the command and returns its exit status.

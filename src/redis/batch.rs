@@ -26,6 +26,9 @@ use crate::sys::{Instant, random_bits, thread};
 /// The most keys that are read at once. The memory limit is checked between two reads.
 const KEYS_PER_READ: usize = 128;
 
+/// A round reads no further keys once it has read this many bytes. They wait for the next round.
+const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
+
 /// The longest pause after the first conflict with another writer. It doubles with each further conflict.
 const FIRST_PAUSE: Duration = Duration::from_micros(250);
 const MAX_DOUBLINGS: u32 = 7;
@@ -236,12 +239,15 @@ impl Batch<'_> {
             && set.value.len() <= self.store.max_value()
     }
 
-    /// Reads the entry of each lane's key.
+    /// Reads the entries of the first lanes' keys, as many as a round has room for.
     fn read(&mut self, lanes: &[&mut Lane<'_>]) -> Vec<Result<Option<Entry>, Reply>> {
         let mut entries = Vec::with_capacity(lanes.len());
         for some in lanes.chunks(KEYS_PER_READ) {
+            if self.working_bytes - self.reply_bytes > BYTES_PER_ROUND {
+                break;
+            }
             let keys: Vec<&[u8]> = some.iter().map(|lane| lane.key).collect();
-            let read = match self.working_bytes {
+            let read = match self.reply_bytes {
                 ..=MAX_WORKING_BYTES => self.store.read_some(&keys).map_err(Reply::from),
                 _ => Err(TOO_MUCH_DATA),
             };

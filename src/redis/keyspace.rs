@@ -12,6 +12,9 @@ use crate::store::store::Store;
 /// The types of Redis that no key here has.
 const OTHER_TYPES: [&str; 5] = ["list", "set", "zset", "hash", "stream"];
 
+/// The number of keys in a page of a listing by prefix. A larger page would wait for other listings.
+const SORTED_PAGE: i32 = 1_000;
+
 /// Runs `SCAN`. The cursor is a position on the ring, so it needs no state and is valid at every node.
 pub(super) fn scan(store: &Store, arguments: &[&[u8]]) -> Outcome {
     let cursor = str::from_utf8(arguments[0]).ok();
@@ -35,12 +38,28 @@ pub(super) fn scan(store: &Store, arguments: &[&[u8]]) -> Outcome {
     }
     let (mut keys, mut next) = (Vec::new(), None);
     if wants_strings {
-        (keys, next) = store.list_part(glob::prefix(pattern), cursor)?;
+        (keys, next) = scan_part(store, glob::prefix(pattern), cursor)?;
     }
     keys.retain(|listed| glob::matches(pattern, &listed.key));
     let keys = keys.into_iter().map(|listed| Reply::Bytes(listed.key));
     let next = Reply::string(&next.unwrap_or(0).to_string());
     Ok(Reply::Array(vec![next, Reply::Array(keys.collect())]))
+}
+
+/// Returns the keys with a prefix at the position `cursor` of a `SCAN`, and the next position.
+fn scan_part(
+    store: &Store,
+    prefix: &[u8],
+    cursor: usize,
+) -> Result<(Vec<ListedKey>, Option<usize>), Reply> {
+    // A walk around the ring visits all keys. If few keys have the prefix, one sorted page replaces the walk.
+    if cursor == 0 && store.has_index_for(prefix) {
+        let page = store.list_sorted(prefix, b"", SORTED_PAGE)?;
+        if page.cursor.is_none() {
+            return Ok((page.keys, None));
+        }
+    }
+    Ok(store.list_part(prefix, cursor)?)
 }
 
 pub(super) fn keys(store: &Store, arguments: &[&[u8]]) -> Outcome {
@@ -117,6 +136,15 @@ fn walk(
     prefix: &[u8],
     visit: &mut dyn FnMut(Vec<ListedKey>) -> Result<(), Reply>,
 ) -> Result<(), Reply> {
+    if store.has_index_for(prefix) {
+        let mut next = Some(Vec::new());
+        while let Some(cursor) = next {
+            let page = store.list_sorted(prefix, &cursor, SORTED_PAGE)?;
+            next = page.cursor;
+            visit(page.keys)?;
+        }
+        return Ok(());
+    }
     let mut next = Some(0);
     while let Some(position) = next {
         let part;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::reply::{Reply, Resp, Sink};
-use crate::rpc::duplex::send_while_receiving;
+use crate::rpc::duplex::{send_while_receiving, wait_while_receiving};
 use crate::rpc::method_times::{CallTime, Times};
 use crate::rpc::responder::{DeferredReplies, Responder};
 use crate::rpc::server_state::ServerState;
@@ -58,7 +58,11 @@ impl<'a> Output<'a> {
     /// Prepares for the replies to requests that have just arrived. Waits for a deferred reply to be sent.
     pub fn begin(&mut self) {
         if let Some(deferred) = &self.deferred {
-            deferred.wait();
+            wait_while_receiving(
+                deferred,
+                &self.stream.tcp,
+                (&mut self.backlog, self.max_backlog),
+            );
         }
         self.received = Instant::now();
     }

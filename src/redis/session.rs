@@ -3,7 +3,7 @@
 //! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch when no further request
 //! has arrived. Any other command first waits for that batch. Two cases are faster:
 //!
-//! * A `GET` that this node can answer at once needs no batch, and allocates no memory.
+//! * A `GET` that this node can answer at once needs no batch.
 //! * A lone `GET` or direct write is handed to the store, and the thread that gets the result sends the reply.
 //!   The connection's thread then need not be woken.
 

@@ -25,6 +25,8 @@ pub(super) struct Transaction {
     key: Option<Vec<u8>>,
     /// The version that the key had when it was watched.
     watched: Option<i64>,
+    /// True if a `WATCH` has failed. A client that pipelines its commands sends the transaction anyway.
+    is_unguarded: bool,
     stage: Stage,
 }
 
@@ -62,6 +64,11 @@ impl Transaction {
     }
 
     pub fn watch(&mut self, store: &Store, keys: &[&[u8]]) -> Outcome {
+        self.try_watch(store, keys)
+            .inspect_err(|_| self.is_unguarded = true)
+    }
+
+    fn try_watch(&mut self, store: &Store, keys: &[&[u8]]) -> Outcome {
         self.check_keys(keys)?;
         if self.watched.is_none() {
             // A tombstone's version counts too, so that a key that is created and deleted again has changed.
@@ -111,6 +118,11 @@ impl Transaction {
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         };
+        if self.is_unguarded {
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
+            ));
+        }
         let store: &Store = &client.service.store;
         let (now, mut operations, mut plans) = (store.date(), Vec::new(), Vec::new());
         for Queued { command, arguments } in queue {

@@ -7,8 +7,9 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
 
+use crate::rpc::responder::DeferredReplies;
 use crate::rpc::stream::Stream;
-use crate::sys::{Instant, TcpStream, send_now};
+use crate::sys::{Instant, TcpStream, send_now, wait_readable};
 
 /// How long a write or a read may block before the other direction gets its turn.
 const TURN: Duration = Duration::from_millis(10);
@@ -68,6 +69,27 @@ pub(crate) fn send_while_receiving(
     }
     let why = format!("it did not read its replies within {timeout:?}");
     Err(io::Error::new(ErrorKind::TimedOut, why))
+}
+
+/// Blocks until another thread has sent the deferred reply on `tcp`. Meanwhile, what the peer sends is appended to
+/// `received`, until that has about `max_received` bytes.
+pub(crate) fn wait_while_receiving(
+    deferred: &DeferredReplies,
+    mut tcp: &TcpStream,
+    (received, max_received): (&mut Vec<u8>, usize),
+) {
+    let is_readable =
+        |tcp| wait_readable([tcp].into_iter(), Duration::ZERO).is_ok_and(|all| all[0]);
+    while !deferred.wait_for(TURN) {
+        let mut buffer = vec![0; 64 * 1024];
+        while received.len() < max_received && is_readable(tcp) {
+            match tcp.read(&mut buffer) {
+                Ok(count @ 1..) => received.extend_from_slice(&buffer[..count]),
+                // The connection's next read meets the same end or error.
+                Ok(0) | Err(_) => return deferred.wait(),
+            }
+        }
+    }
 }
 
 #[derive(PartialEq, Eq)]

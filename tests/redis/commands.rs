@@ -59,6 +59,28 @@ fn a_watched_key_that_was_created_and_deleted_again_has_changed() {
 }
 
 #[test]
+fn a_transaction_after_a_refused_watch_is_not_executed() {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    let replies = client.pipeline(&["WATCH a b", "MULTI", "SET a 1", "EXEC", "GET a"]);
+    assert!(replies[3].starts_with("-EXECABORT"), "{replies:?}");
+    assert_eq!(replies[4], "$-1");
+    assert_eq!(client.pipeline(&["MULTI", "SET a 1", "EXEC"])[2], "[+OK]");
+}
+
+#[test]
+fn a_command_with_a_small_reply_may_read_any_amount_of_data() {
+    long_test!();
+    let node = start(&[]);
+    let mut client = connect(&node);
+    let keys: Vec<String> = (0..700).map(|number| format!("k{number}")).collect();
+    for key in &keys {
+        assert_eq!(client.call(&format!("SETRANGE {key} 999999 x")), ":1000000");
+    }
+    assert_eq!(client.call(&format!("EXISTS {}", keys.join(" "))), ":700");
+}
+
+#[test]
 fn what_the_store_cannot_do_is_refused_by_name() {
     let node = start(&["--max-value", "10"]);
     let mut client = connect(&node);
@@ -92,7 +114,7 @@ fn a_scan_that_changes_nodes_lists_every_key_once() {
     clients[0].call("SET other v");
     let (mut cursor, mut keys, mut pages) = ("0".to_owned(), BTreeSet::new(), 0);
     while pages == 0 || cursor != "0" {
-        let reply = clients[pages % 2].call(&format!("SCAN {cursor} MATCH k*x"));
+        let reply = clients[pages % 2].call(&format!("SCAN {cursor} MATCH *x"));
         let mut words = reply
             .split(['[', ']', '"', ',', ' '])
             .filter(|word| !word.is_empty());
@@ -101,6 +123,8 @@ fn a_scan_that_changes_nodes_lists_every_key_once() {
         pages += 1;
     }
     assert!(pages > 1);
+    assert_eq!(clients[0].call("SCAN 0 MATCH oth*"), "[\"0, [\"other]]");
+    assert_eq!(clients[0].call("SCAN 4294967296"), "[\"0, []]");
     assert!(keys == (0..300).map(key).collect(), "{} keys", keys.len());
     assert_eq!(clients[1].pipeline(&["FLUSHALL", "DBSIZE"]), ["+OK", ":0"]);
 }

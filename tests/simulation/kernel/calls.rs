@@ -185,8 +185,12 @@ impl Kernel for SystemCalls {
         Ok(hosts.iter().copied().map(address_of).collect())
     }
 
-    fn listen(&self, address: SocketAddr) -> io::Result<SocketId> {
+    fn listen(&self, mut address: SocketAddr) -> io::Result<SocketId> {
         let mut state = state();
+        // A simulated host has only one address.
+        if address.ip().is_unspecified() {
+            address.set_ip(address_of(state.host()));
+        }
         let process = state.process();
         state.network.listen(process, address)
     }
