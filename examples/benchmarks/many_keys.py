@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Compares one store node with Valkey or Redis on many keys: loading, memory and listing.
 
 Build the commands with `cargo build --release --bins` first. The script needs Linux, because it reads /proc.
@@ -6,8 +7,6 @@ It starts its own servers on 127.0.0.1, one after the other, and prints a Markdo
 
 import argparse
 import os
-import shutil
-import socket
 import subprocess
 import tempfile
 import time
@@ -15,19 +14,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from servers import free_port, parser, tool
+
 VALUE = b"v" * 100
+# Memory is measured this many seconds after the last write, because a node caches results for 30 seconds.
+REST = 35
 Column = dict[str, str]
 
 
 def key(number: int) -> str:
     """Returns a key of 16 bytes."""
     return f"key:{number:012}"
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def seconds_of(command: list[str], source: Path | None = None) -> float:
@@ -72,17 +69,18 @@ def resident(pid: int) -> str:
     return f"{pages * os.sysconf('SC_PAGESIZE') / 1e6:.0f} MB"
 
 
-def measure_loads(pid: int, command: list[str], source: Path, rest: float) -> Column:
-    """Loads the keys four times, and measures the first load and the server's memory."""
+def measure_loads(pid: int, command: list[str], source: Path, overwrites: int) -> Column:
+    """Loads and overwrites the keys, and measures the first load and the server's memory."""
     before = processor_seconds(pid)
     column = {"Loading": f"{seconds_of(command, source):.1f} s"}
     column["Processor time of the server for it"] = f"{processor_seconds(pid) - before:.1f} s"
-    time.sleep(rest)
+    time.sleep(REST)
     column["Resident memory at rest"] = resident(pid)
-    for _ in range(3):
-        seconds_of(command, source)
-    time.sleep(rest)
-    column["The same after overwriting all keys three times"] = resident(pid)
+    if overwrites:
+        for _ in range(overwrites):
+            seconds_of(command, source)
+        time.sleep(REST)
+        column[f"The same after overwriting all keys {overwrites} times"] = resident(pid)
     return column
 
 
@@ -94,7 +92,7 @@ def measure_store(options: argparse.Namespace, scratch: Path, more: list[str]) -
 
     start = [str(options.commands / "storeserver"), "--bootstrap", "--replicas=1", f"--port={port}", *more]
     with server([*start, "--bind=127.0.0.1"], command("storestatus")) as pid:
-        column = measure_loads(pid, command("storeload", "-"), scratch / "pairs.tsv", options.rest)
+        column = measure_loads(pid, command("storeload", "-"), scratch / "pairs.tsv", options.overwrites)
         middle = key(options.keys // 2)
         for row, prefix in [("Ten keys by prefix", middle[:-1]), ("100 keys by prefix", middle[:-2])]:
             times = sorted(seconds_of(command("storelist", prefix)) for _ in range(5))
@@ -106,10 +104,10 @@ def measure_store(options: argparse.Namespace, scratch: Path, more: list[str]) -
 
 def measure_peer(options: argparse.Namespace, scratch: Path) -> Column:
     port = str(free_port())
-    client = [options.peer.removesuffix("server") + "cli", "-h", "127.0.0.1", "-p", port]
-    start = [options.peer, "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", str(scratch)]
+    client = [tool("cli"), "-h", "127.0.0.1", "-p", port]
+    start = [tool("server"), "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", str(scratch)]
     with server(start, [*client, "ping"]) as pid:
-        column = measure_loads(pid, [*client, "--pipe"], scratch / "pairs.resp", options.rest)
+        column = measure_loads(pid, [*client, "--pipe"], scratch / "pairs.resp", options.overwrites)
         middle = key(options.keys // 2)
         for row, prefix in [("Ten keys by prefix", middle[:-1]), ("100 keys by prefix", middle[:-2])]:
             column[row] = f"{seconds_of([*client, 'keys', prefix + '*']) * 1000:.1f} ms"
@@ -126,32 +124,17 @@ def write_input(scratch: Path, count: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys (default: a million)")
-    parser.add_argument("--commands", type=Path, default="target/release", help="directory of storeserver")
-    parser.add_argument(
-        "--peer",
-        default=shutil.which("valkey-server") or shutil.which("redis-server"),
-        help="path of valkey-server or redis-server, with its client beside it (default: search PATH)",
-    )
-    parser.add_argument(
-        "--rest",
-        type=float,
-        default=35,
-        help="seconds to wait before measuring memory (default: 35, since nodes cache write results for 30)",
-    )
-    options = parser.parse_args()
-    if options.peer is None:
-        parser.error("neither valkey-server nor redis-server is in PATH; install one, or pass --peer")
-    if not (options.commands / "storeserver").exists():
-        parser.error(f"{options.commands} has no storeserver; run `cargo build --release --bins`")
+    choices = parser(__doc__)
+    choices.add_argument("--keys", type=int, default=1_000_000, help="number of keys (default: a million)")
+    choices.add_argument("--overwrites", type=int, default=3, help="number of further loads (default: 3)")
+    options = choices.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         scratch = Path(directory)
         write_input(scratch, options.keys)
         columns = {
             "Store": measure_store(options, scratch, []),
             "Store with `--data`": measure_store(options, scratch, [f"--data={scratch / 'data'}"]),
-            Path(options.peer).name: measure_peer(options, scratch),
+            Path(tool("server")).name: measure_peer(options, scratch),
         }
     print(f"| {options.keys:,} keys | {' | '.join(columns)} |")
     print("|---" * (len(columns) + 1) + "|")
