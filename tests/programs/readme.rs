@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::common::network::{default_ports, is_free};
 use crate::common::{console, example, program};
@@ -60,7 +61,7 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     let programs = Path::new(program("storeserver")).parent().unwrap();
     std::fs::create_dir(clone.path().join("target")).unwrap();
     std::os::unix::fs::symlink(programs, clone.path().join("target/debug")).unwrap();
-    let in_clone = |shell: &mut std::process::Command| {
+    let in_clone = |shell: &mut Command| {
         shell.current_dir(clone.path()).env_remove("RUST_LOG");
     };
     let count = console::run_page(&read(file), in_clone, typed, message);
@@ -69,7 +70,12 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
 
 #[test]
 fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
-    run_page("README.md", 7, typed);
+    let client = Command::new("redis-cli").arg("--version").output();
+    if client.is_err() || !(6380..6383).all(is_free) {
+        eprintln!("skipped: redis-cli is not installed, or ports 6380 to 6382 are not all free");
+        return;
+    }
+    run_page("README.md", 8, typed);
 }
 
 #[test]
