@@ -193,6 +193,12 @@ pub fn undo_of(version: i64) -> i64 {
     version | UNDO
 }
 
+/// Returns the version for a write that only says something about the entry with `version`, such as that it has
+/// expired. It ranks below every write that a client makes later, on any side of a network partition.
+pub fn just_above(version: i64) -> i64 {
+    undo_of(version) + 1
+}
+
 /// Returns the timestamp in a version, in milliseconds since 1970. This is the writer's clock at the time of
 /// the write, unless the key's versions had run ahead of that clock.
 pub fn written_at(version: i64) -> i64 {
@@ -259,6 +265,17 @@ mod tests {
             let later = next_version(0, write, writer);
             assert!(later > undo_of(write), "writer {writer}");
         }
+    }
+
+    #[test]
+    fn a_version_just_above_another_is_older_than_a_later_write_even_if_the_clock_is_behind() {
+        let write = next_version(1_000, 0, 6);
+        assert!(just_above(write) > undo_of(write));
+        assert!(undo_of(just_above(write)) > just_above(write));
+        for writer in [0, 4, 6, 10, u16::MAX] {
+            assert!(next_version(0, write, writer) > just_above(write));
+        }
+        assert!(is_valid(just_above(0)));
     }
 
     #[test]

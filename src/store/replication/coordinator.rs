@@ -281,7 +281,7 @@ impl Coordinator {
             let skipped = self.dedup.skipped(key, replaces, own_version, last.version);
             self.dedup.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
-            if !writes.is_replay() {
+            if writes.are_clients_changes() {
                 self.losses.on_committed(last.version);
             }
         }

@@ -284,9 +284,10 @@ impl KeyWrites {
             } => {
                 // The condition was checked against an entry that the other write replaces. If this write
                 // were resent with a larger version, both writes could succeed on the same condition.
+                // The replica gets the rollback too, and replies with its entry if that is committed. Without
+                // the entry, a restart of the write could get too small a version again.
                 if *is_conditional {
                     self.begin_rollback(RefusalKind::Aborted.because(OVERTAKEN));
-                    self.ticket.add_ack(replica.clone());
                     return;
                 }
                 // Several replicas may report a newer version in one round. If an earlier report has already
@@ -413,6 +414,16 @@ impl KeyWrites {
             State::RollingBack { reason, .. } => Some(reason),
             State::Writing { .. } | State::Replaying { .. } => None,
         }
+    }
+
+    /// Returns true if these are new writes that change what a client can read, or that a client has made
+    /// unconditionally. Only such writes are sure to have versions from the clock.
+    pub(super) fn are_clients_changes(&self) -> bool {
+        let State::Writing { is_conditional, .. } = self.state else {
+            return false;
+        };
+        let changes = |write: &PendingWrite| write.outcome.existed || !write.entry.is_tombstone();
+        !is_conditional || self.writes.iter().any(changes)
     }
 
     /// Returns true if this is a replay of an existing entry, and not a new write or a rollback.

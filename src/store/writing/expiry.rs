@@ -8,8 +8,11 @@
 //! has expired on the primary's own clock. A read that finds an expired value requests that deletion and then
 //! reads again. A background thread requests the deletion of the expired values that nobody reads.
 //!
-//! That thread scans the table a page at a time, so there is no index of expiry times. A value with a time to
-//! live needs only eight extra bytes, and other values need none.
+//! The deletion is not a client's write. Its version is just above the version of the expired value, so it never
+//! replaces a renewal or a new value from the other side of a network partition.
+//!
+//! The background thread scans the table a page at a time, so there is no index of expiry times. A value with a
+//! time to live needs only eight extra bytes, and other values need none.
 
 use std::sync::Arc;
 use std::time::Duration;

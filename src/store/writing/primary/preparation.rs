@@ -11,7 +11,8 @@ use crate::store::replication::execution::{Appended, Execution};
 use crate::store::replication::key_writes::KeyWrites;
 use crate::store::request::{PendingWrite, Sum, WriteOutcome, WriteRequest};
 use crate::store::table::Usage;
-use crate::store::versions::{Entry, Value};
+use crate::store::updates::Update;
+use crate::store::versions::{Entry, Value, just_above};
 
 impl Primary {
     /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.
@@ -98,16 +99,10 @@ impl Primary {
         &self,
         locked: &LockedKey<'_>,
         ticket: WriteTicket,
-        mut before: Option<Entry>,
+        before: Option<Entry>,
         sums: Vec<Sum>,
         batch: &WriteBatch<'_>,
     ) -> KeyWrites {
-        // An expired value counts as absent, so a deletion does not report it and a rollback does not restore it.
-        if let Some(entry) = &mut before
-            && entry.has_expired(batch.now)
-        {
-            entry.value = None;
-        }
         // The table may hold a newer entry than the read returned, such as another coordinator's pending
         // write. The new versions must exceed that entry too, or the table would ignore them.
         let own_version = self.storage.table.version(locked.key).unwrap_or_default();
@@ -120,11 +115,21 @@ impl Primary {
         // node has missed can count as having happened just before the put.
         let first = &batch.requests[locked.indexes[0]];
         let replaces = first.depends_on_value().then_some(version);
-        let current = before.as_ref().and_then(|entry| entry.value.as_ref());
+        // An expired value counts as absent, so a deletion does not report it. A rollback still restores it,
+        // because a write that this node has missed may have renewed it.
+        let unexpired = before
+            .as_ref()
+            .filter(|entry| !entry.has_expired(batch.now));
+        let current = unexpired.and_then(|entry| entry.value.as_ref());
         let mut existed = current.is_some();
+        let ranks_low = !existed && self.only_confirms_absence(first);
 
         let mut next_write = |request: &WriteRequest, sums: Vec<Sum>| {
-            version = ticket.sequence().next_version(batch.now, version);
+            version = if ranks_low {
+                just_above(version)
+            } else {
+                ticket.sequence().next_version(batch.now, version)
+            };
             let outcome = WriteOutcome {
                 version,
                 existed,
@@ -152,6 +157,23 @@ impl Primary {
             smallvec![next_write(first, sums)]
         };
         KeyWrites::start(locked.key, ticket, before, writes)
+    }
+
+    /// Returns true if the tombstone that `request` leaves in a key without a value must rank just above the key's
+    /// entry. This is how expired values are deleted. No client has asked to remove a value, so the tombstone
+    /// must not beat what a client has written on the other side of a network partition.
+    fn only_confirms_absence(&self, request: &WriteRequest) -> bool {
+        // With `--on-split stop` there is no other side. A version from the clock is then better, because it
+        // also cancels a dead primary's renewal that only a hanging replica holds.
+        if self.view.routing().stops_on_split() {
+            return false;
+        }
+        match request.update {
+            // A retry has to cancel its own earlier attempt, which may have found the value unexpired.
+            Some(Update::Touch) => !request.is_retry,
+            Some(Update::Increment(_) | Update::KeepTtl) => false,
+            None => request.is_deletion() && request.condition.is_some(),
+        }
     }
 
     /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is
