@@ -237,9 +237,9 @@ impl WriteRequest {
         }
     }
 
-    /// Adapts the refusal of an update that the cluster does not support at present. An attempt at another
-    /// process may have taken effect just before an older node joined, and only that node may know of it.
-    pub fn unsupported(&self, refusal: StoreError) -> StoreError {
+    /// Adapts the refusal of one attempt to the whole write. An attempt at another process may have taken effect,
+    /// and only an older node or an absent member may know of it.
+    pub fn refusal_of_attempt(&self, refusal: StoreError) -> StoreError {
         if !self.is_retry {
             return refusal;
         }

@@ -84,13 +84,21 @@ impl Store {
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
         let confirmations = Confirmations::new(&view);
-        let guard = PartitionGuard::new(&view, &throttle, &confirmations);
+        let guard = PartitionGuard::new(&view, &storage, &throttle, &confirmations);
         let legacy = LegacyNodes::new(&view, &storage);
         let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy);
         let dedup = Deduplicator::new(&view, &peers, &storage, &lookup);
         let receiver = ReplicaReceiver::new(&view, &storage, &losses, &dedup);
         let coordinator = Coordinator::new(&view, &peers, &storage, &losses, &legacy, &dedup);
-        let primary = Primary::new(&view, &storage, &legacy, &lookup, &dedup, &coordinator);
+        let primary = Primary::new(
+            &view,
+            &storage,
+            &guard,
+            &legacy,
+            &lookup,
+            &dedup,
+            &coordinator,
+        );
         let writer = Writer::new(&view, &peers, &guard, &primary, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
         let fetcher = Fetcher::new(&view, &storage, &guard, &lookup, &expiry);

@@ -170,7 +170,9 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn declare_member_gone(&self, location: &Location) -> bool {
-        self.consensus.declare_gone(location) | self.view.node.declare_gone(location)
+        self.consensus.declare_gone(location)
+            | self.view.node.declare_gone(location)
+            | self.guard.declare_gone(location)
     }
 
     fn cleanup(&self) {

@@ -178,10 +178,17 @@ fn primary_keys(store: &Store) -> usize {
 /// Returns the members that may be on the other side of a network partition, or that this node is waiting for.
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
+    let mut crashed = Vec::new();
+    if store.guard.check_missing().is_err() {
+        let ended = store.view.node.ended();
+        crashed = store.guard.awaited_members();
+        crashed.retain(|member| ended.iter().any(|(location, _)| location == member));
+    }
     let all = [
         silent_members(&store.view.node),
         store.view.agreement.awaited(),
         awaited,
+        crashed,
     ];
     all.into_iter().flatten().collect()
 }

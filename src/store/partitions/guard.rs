@@ -3,8 +3,9 @@
 //! - The guard refuses every call while this node is out of service.
 //! - With `--on-split stop`, it refuses every call if this node cannot reach a majority.
 //! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
-//! - It refuses to report a key as missing if all replicas of the key could be among the unreachable members.
-//!   The key may then exist on the other side of a network partition.
+//! - It refuses to report a key as missing if all replicas of the key could be among the
+//!   [absent](super::absences) members. The key may then exist on the other side of a network partition. A primary
+//!   asks too, before it executes a write whose effect depends on the key being missing.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -14,8 +15,10 @@ use std::time::Duration;
 
 use log::warn;
 
+use super::absences::{Absences, Whereabouts};
 use super::confirmations::Confirmations;
 use crate::location::Location;
+use crate::membership::Status;
 use crate::plural::counted;
 use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
@@ -23,6 +26,7 @@ use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
+use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
 /// How long it can take to prove that a down member's process has exited. The proof needs another member on
@@ -40,6 +44,7 @@ const SEARCH_TIME: Duration = Duration::from_secs(3);
 /// Decides whether this node may answer a client's call. Shared between threads.
 pub(crate) struct PartitionGuard {
     view: Arc<View>,
+    storage: Arc<Storage>,
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
     /// The size of `counted_members`, stored separately so that requests can read it without a lock. It is 0
@@ -48,6 +53,10 @@ pub(crate) struct PartitionGuard {
     /// The members that the cluster had before any member went out of reach. The lock is held only to compare
     /// and replace the set.
     counted_members: Mutex<BTreeSet<Location>>,
+    /// The lock is held while the membership is read, so that an older update cannot replace a newer one.
+    absences: Mutex<Absences>,
+    /// The number of `absences`, stored separately so that requests can read it without a lock.
+    absent_count: AtomicUsize,
     /// The deadline after which silent members are reported as missing. It is set on first use.
     search_deadline: OnceLock<Instant>,
 }
@@ -55,15 +64,19 @@ pub(crate) struct PartitionGuard {
 impl PartitionGuard {
     pub fn new(
         view: &Arc<View>,
+        storage: &Arc<Storage>,
         throttle: &Arc<Throttle>,
         confirmations: &Arc<Confirmations>,
     ) -> Arc<PartitionGuard> {
         Arc::new(PartitionGuard {
             view: view.clone(),
+            storage: storage.clone(),
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
             members_before_partition: AtomicUsize::default(),
             counted_members: Mutex::default(),
+            absences: Mutex::default(),
+            absent_count: AtomicUsize::default(),
             search_deadline: OnceLock::default(),
         })
     }
@@ -108,9 +121,11 @@ impl PartitionGuard {
     /// Checks that this node may report a key as missing.
     ///
     /// # Errors
-    /// Fails if so many members are unreachable that all replicas of a key could be among them.
+    /// Fails if so many members are absent that all replicas of a key could be among them.
     pub fn check_missing(&self) -> Result<(), StoreError> {
+        // The node's own count rises first, because `absences` is updated in the background.
         let out_of_reach = self.view.node.out_of_reach_count();
+        let out_of_reach = out_of_reach.max(self.absent_count.load(Relaxed));
         let members = self.members_before_partition.load(Relaxed).max(1);
         let routing = self.view.routing();
         // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
@@ -134,16 +149,26 @@ impl PartitionGuard {
         Ok(())
     }
 
-    /// Works like [`check_missing`](PartitionGuard::check_missing), but first waits briefly if a member has
-    /// only just gone out of reach. The wait ends at `deadline` at the latest.
-    pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), StoreError> {
+    /// Returns true if [`check_missing`](PartitionGuard::check_missing) may soon succeed, so that a call should
+    /// wait instead of being refused.
+    pub fn may_know_soon(&self) -> bool {
+        let (out_of_reach, ring) = (self.view.node.out_of_reach(), self.view.node.ring());
         // A member that has crashed counts as out of reach until its exit is proven. Waiting for that proof
         // avoids refusing reads when there is no network partition.
-        let may_be_proven_soon = |(_, absence): &(Location, Duration)| *absence < PROOF_TIME;
-        while self.check_missing().is_err() {
-            if !self.view.node.out_of_reach().iter().any(may_be_proven_soon) {
-                break;
-            }
+        if out_of_reach.iter().any(|(_, time)| *time < PROOF_TIME) {
+            return true;
+        }
+        let has_returning = self.change_absences(|absences| {
+            self.update_absences(absences);
+            absences.members().any(|member| ring.contains(member))
+        });
+        has_returning || self.check_missing().is_ok()
+    }
+
+    /// Works like [`check_missing`](PartitionGuard::check_missing), but waits while that may soon succeed. The
+    /// wait ends at `deadline` at the latest.
+    pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), StoreError> {
+        while self.check_missing().is_err() && self.may_know_soon() {
             if !self.view.pause_until(deadline) {
                 break;
             }
@@ -151,11 +176,55 @@ impl PartitionGuard {
         self.check_missing()
     }
 
-    /// Updates the set of members that the cluster had before any member went out of reach.
+    /// Returns the absent members that have not returned.
+    pub fn awaited_members(&self) -> Vec<Location> {
+        let (absences, ring) = (self.absences.lock(), self.view.node.ring());
+        let awaited = absences.members().filter(|member| !ring.contains(member));
+        awaited.cloned().collect()
+    }
+
+    /// Counts the members that this node knew before it restarted as absent, until it has learned otherwise.
+    pub fn expect_members(&self, members: impl IntoIterator<Item = Location>) {
+        self.change_absences(|absences| absences.add(members));
+    }
+
+    /// Stops waiting for the keys of a member. Returns true if the member was absent.
+    pub fn declare_gone(&self, member: &Location) -> bool {
+        self.change_absences(|absences| absences.remove(member))
+    }
+
+    fn update_absences(&self, absences: &mut Absences) {
+        let node = &self.view.node;
+        let mut gossip = Whereabouts {
+            out_of_reach: self.view.out_of_reach().into_iter().collect(),
+            down: BTreeSet::new(),
+            on_ring: BTreeSet::new(),
+        };
+        for member in node.members() {
+            match member.status {
+                Status::Alive | Status::Suspect => gossip.on_ring.insert(member.location),
+                Status::Down => gossip.down.insert(member.location),
+                Status::Left => continue,
+            };
+        }
+        let has_disks = self.storage.disk().is_durable();
+        absences.update(&self.view.routing(), &gossip, has_disks);
+    }
+
+    fn change_absences<T>(&self, change: impl FnOnce(&mut Absences) -> T) -> T {
+        let mut absences = self.absences.lock();
+        let result = change(&mut absences);
+        self.absent_count.store(absences.members().len(), Relaxed);
+        result
+    }
+
+    /// Updates the absent members, and the set of members that the cluster had before any member went out of
+    /// reach.
     ///
     /// The first call takes the members from the placement that routes reads, and adds the unreachable
     /// members.
     pub fn remember_members(&self, routing: &Routing) {
+        self.change_absences(|absences| self.update_absences(absences));
         let Some(read) = routing.read_placement() else {
             return;
         };

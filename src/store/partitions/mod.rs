@@ -9,8 +9,9 @@
 //! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.
 //!
 //! In both modes, `guard` keeps a node from reporting a key as missing if the key may exist on the other side
-//! of a partition. This module depends on `cluster`.
+//! of a partition, or with other members that `absences` lists. This module depends on `cluster` and `storage`.
 
+mod absences;
 pub(super) mod confirmations;
 pub(super) mod guard;
 pub mod losses;

@@ -202,16 +202,15 @@ impl Fetcher {
                     expired.push(key.bytes);
                 }
             }
-            if expired.is_empty() {
+            // A tombstone shows that a key was deleted. A key without any entry may instead be with absent
+            // members, and is read again once they have returned.
+            if entries.iter().any(Option::is_none) && self.guard.check_missing().is_err() {
+                self.guard.wait_for_missing(deadline)?;
+            } else if expired.is_empty() {
                 break;
             }
             self.expiry.expire(expired.into_iter(), deadline)?;
             entries = self.lookup.read_latest(keys, deadline, true)?;
-        }
-        // A tombstone shows that a key was deleted. A key without any entry may instead have had all its
-        // replicas on the other side of a network partition.
-        if entries.iter().any(Option::is_none) {
-            self.guard.wait_for_missing(deadline)?;
         }
         let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));
         Ok(entries.into_iter().map(for_client).collect())

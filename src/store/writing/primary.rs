@@ -31,6 +31,7 @@ use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;
 use crate::store::legacy::LegacyNodes;
 use crate::store::lookup::Lookup;
+use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replication::coordinator::Coordinator;
@@ -53,6 +54,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Primary {
     view: Arc<View>,
     storage: Arc<Storage>,
+    guard: Arc<PartitionGuard>,
     legacy: Arc<LegacyNodes>,
     lookup: Arc<Lookup>,
     dedup: Arc<Deduplicator>,
@@ -63,6 +65,7 @@ impl Primary {
     pub fn new(
         view: &Arc<View>,
         storage: &Arc<Storage>,
+        guard: &Arc<PartitionGuard>,
         legacy: &Arc<LegacyNodes>,
         lookup: &Arc<Lookup>,
         dedup: &Arc<Deduplicator>,
@@ -71,6 +74,7 @@ impl Primary {
         Arc::new(Primary {
             view: view.clone(),
             storage: storage.clone(),
+            guard: guard.clone(),
             legacy: legacy.clone(),
             lookup: lookup.clone(),
             dedup: dedup.clone(),

@@ -250,7 +250,7 @@ impl Writer {
                     Ok(()) => self.retry_later((request, on_done)),
                     Err(refusal) => {
                         request.is_retry |= request.sent_to != SentTo::Nobody;
-                        on_done(Err(request.unsupported(refusal)));
+                        on_done(Err(request.refusal_of_attempt(refusal)));
                     }
                 }
                 continue;

@@ -62,6 +62,12 @@ impl Primary {
                 batch.replies[index] = reply;
                 continue;
             }
+            if before.is_none()
+                && let Some(reply) = self.reply_if_key_may_be_elsewhere(locked.key, request)
+            {
+                batch.replies[index] = reply;
+                continue;
+            }
             // The writes selected so far replace `before`, but they may still be rolled back. A request that
             // depends on them must wait for their outcome, unless it is sure to be rolled back with them.
             let first = locked.indexes.first().map(|first| &requests[*first]);
@@ -113,17 +119,45 @@ impl Primary {
         }
         // An older replica would keep only the last id of several increments, and none of their numbers.
         if let Err(refusal) = self.view.require(Feature::Updates) {
-            let error = request.unsupported(refusal);
-            if error.may_have_taken_effect() {
-                return Some(WriteReply::Refused(error));
-            }
-            return Some(self.refuse(key, request, error));
+            return Some(self.refuse_this_attempt(key, request, refusal));
         }
         // A replica that has only just joined may still turn out to be older.
         if !self.view.routing().replicas_support(key, Feature::Updates) {
             return Some(WriteReply::Unfinished);
         }
         None
+    }
+
+    /// Returns the reply to a request for a key without an entry, if the request's effect depends on the key's
+    /// value and absent members may hold that value. A plain deletion has the same effect either way.
+    fn reply_if_key_may_be_elsewhere(
+        &self,
+        key: Key<'_>,
+        request: &WriteRequest,
+    ) -> Option<WriteReply> {
+        // A put of the legacy protocol has a condition only to keep it in order with other writes.
+        if request.is_plain() || matches!(request.condition, Some(Condition::Unchanged(_))) {
+            return None;
+        }
+        let refusal = self.guard.check_missing().err()?;
+        if self.guard.may_know_soon() {
+            return Some(WriteReply::Unfinished);
+        }
+        Some(self.refuse_this_attempt(key, request, refusal))
+    }
+
+    /// Refuses a write whose earlier attempts, if it had any, may have taken effect where this node cannot see.
+    fn refuse_this_attempt(
+        &self,
+        key: Key<'_>,
+        request: &WriteRequest,
+        refusal: StoreError,
+    ) -> WriteReply {
+        let error = request.refusal_of_attempt(refusal);
+        if error.may_have_taken_effect() {
+            return WriteReply::Refused(error);
+        }
+        self.refuse(key, request, error)
     }
 
     /// Records in the result cache that a write is refused, and returns the reply for it.
