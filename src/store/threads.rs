@@ -113,7 +113,7 @@ fn expire_values(store: &Store) {
     while store.view.wait_until_in_service() {
         let pause = store.expiry.expire_page(&mut cursor);
         store.dedup.recent.drop_expired(store.view.clock_ms());
-        store.coordinator.full_disks.refresh(&store.peers);
+        store.coordinator.full_replicas.refresh(&store.peers);
         memory_log.update(store.storage.full_memory());
         store.dedup.sums.drop_old(store.view.clock_ms());
         store.view.rest(pause);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use log::debug;
 
 use super::execution::{Appended, Execution};
-use super::full_disks::FullDisks;
+use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
@@ -52,7 +52,7 @@ pub(crate) struct Coordinator {
     losses: Arc<PartitionLosses>,
     legacy: Arc<LegacyNodes>,
     dedup: Arc<Deduplicator>,
-    pub full_disks: FullDisks,
+    pub full_replicas: FullReplicas,
     /// The writes that wait to be picked up by the thread for stalled writes. The lock is held only to add
     /// or take writes.
     stalled: Mutex<Vec<Execution>>,
@@ -74,7 +74,7 @@ impl Coordinator {
             losses: losses.clone(),
             legacy: legacy.clone(),
             dedup: dedup.clone(),
-            full_disks: FullDisks::default(),
+            full_replicas: FullReplicas::default(),
             stalled: Mutex::default(),
         })
     }
@@ -165,7 +165,7 @@ impl Coordinator {
                 Some(ReplicaResult::Rejected(error)) => {
                     debug!("replica {} rejected a write: {error}", replica.location);
                     if error.is_disk_full() {
-                        self.full_disks.add(&replica, &error);
+                        self.full_replicas.add(&replica, &error);
                     }
                     // Other replicas may have stored the write, so the client cannot be refused until
                     // a rollback has reached them.

@@ -33,13 +33,13 @@
 //! | `sender`, `receiver` | Implement the two ends of the `replicate` call. |
 //! | `stalled_writes` | Runs the background thread for stalled writes and replays. |
 //! | `replay` | Starts and ends replays. |
-//! | `full_disks` | Remembers which replicas have a full disk. |
+//! | `full_replicas` | Remembers which replicas have a full disk. |
 //!
 //! This module calls `cluster`, `storage`, `partitions`, `legacy` and `dedup`.
 
 pub(super) mod coordinator;
 pub(super) mod execution;
-mod full_disks;
+mod full_replicas;
 pub mod key_writes;
 pub(super) mod receiver;
 mod replay;

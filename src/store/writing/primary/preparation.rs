@@ -203,7 +203,9 @@ impl Primary {
         // Deletions are sent to a full disk anyway, because they are how users free space.
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
             let routing = self.view.routing();
-            self.coordinator.full_disks.check(writes.key(), &routing)?;
+            self.coordinator
+                .full_replicas
+                .check(writes.key(), &routing)?;
         }
         self.storage.check_room(used_bytes, writes.entries())
     }

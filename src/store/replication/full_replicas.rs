@@ -1,4 +1,4 @@
-//! `FullDisks`: the other nodes whose disks are full. A primary uses this list to refuse a value before it
+//! `FullReplicas`: the other nodes whose disks are full. A primary uses this list to refuse a value before it
 //! sends the value to any replica.
 //!
 //! The primary has to check this, because a replica's own rejection does not keep data off its disk. The
@@ -18,9 +18,9 @@ use crate::store::rebalance::Routing;
 /// The members whose disks are full, each with the reason that it reported. Requests read the map without
 /// taking a lock.
 #[derive(Default)]
-pub(crate) struct FullDisks(ArcSwap<BTreeMap<NodeId, String>>);
+pub(crate) struct FullReplicas(ArcSwap<BTreeMap<NodeId, String>>);
 
-impl FullDisks {
+impl FullReplicas {
     /// Records that a replica has rejected a write because its disk is full.
     pub fn add(&self, replica: &NodeId, error: &StoreError) {
         if !self.0.load().contains_key(replica) {
