@@ -217,6 +217,14 @@ impl View {
         silent.map(|(location, _)| location).collect()
     }
 
+    /// Returns the members that are out of reach and may still be serving. A member that is out of service is
+    /// known not to be.
+    pub fn silent_members(&self) -> Vec<Location> {
+        let (mut silent, faults) = (self.out_of_reach(), self.node.members_out_of_service());
+        silent.retain(|member| !faults.contains_key(member));
+        silent
+    }
+
     /// Returns the latest membership revision that has been applied to the rebalance.
     pub fn members_revision(&self) -> u64 {
         self.rebalanced_revision.load(Acquire)

@@ -96,10 +96,7 @@ impl Source for VisibleStore {
             metrics.add("store_disk_free_bytes", disk.free);
             metrics.add("store_disk_reserve_bytes", disk.reserve);
         }
-        metrics.add(
-            "members_out_of_reach",
-            silent_members(&store.view.node).len(),
-        );
+        metrics.add("members_out_of_reach", store.view.silent_members().len());
     }
 }
 
@@ -185,17 +182,10 @@ fn out_of_reach(store: &Store) -> BTreeSet<Location> {
         crashed.retain(|member| ended.iter().any(|(location, _)| location == member));
     }
     let all = [
-        silent_members(&store.view.node),
+        store.view.silent_members(),
         store.view.agreement.awaited(),
         awaited,
         crashed,
     ];
     all.into_iter().flatten().collect()
-}
-
-/// Returns the down members that may still be serving. A member that is out of service is known not to be.
-fn silent_members(node: &Node) -> Vec<Location> {
-    let faults = node.members_out_of_service();
-    let down = node.out_of_reach().into_iter().map(|(member, _)| member);
-    down.filter(|member| !faults.contains_key(member)).collect()
 }

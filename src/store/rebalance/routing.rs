@@ -65,6 +65,8 @@ pub struct Routing {
     /// Whether a peer may still have writes in progress as the primary in a placement that this node does not
     /// know.
     pub(super) has_unknown_writer: bool,
+    /// Whether some member is down and may still be serving clients.
+    pub(super) has_silent_members: bool,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
     /// The [feature level](crate::store::features) of each active peer that has sent its status.
@@ -96,6 +98,7 @@ impl Routing {
             active_peers: BTreeSet::new(),
             drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
+            has_silent_members: false,
             missing: Vec::new(),
             feature_levels: BTreeMap::new(),
             write_counter: Arc::default(),
@@ -142,6 +145,11 @@ impl Routing {
     /// Returns true if only the majority side keeps serving during a network partition.
     pub fn stops_on_split(&self) -> bool {
         self.stops_on_split == Some(true)
+    }
+
+    /// Returns true if clients may be writing on another side of a network partition.
+    pub fn may_have_other_side(&self) -> bool {
+        self.has_silent_members && !self.stops_on_split()
     }
 
     /// Returns true if the members are chosen by consensus.

@@ -140,6 +140,14 @@ impl Rebalance {
         self.changes += 1;
     }
 
+    /// Records whether some member is down and may still be serving clients.
+    pub fn set_silent_members(&mut self, has_silent_members: bool) {
+        if self.has_silent_members != has_silent_members {
+            self.routing.has_silent_members = has_silent_members;
+            self.changes += 1;
+        }
+    }
+
     /// Returns a snapshot of the part of the state that requests use.
     pub fn routing(&self) -> Routing {
         self.routing.clone()

@@ -164,12 +164,11 @@ impl Coordinator {
                 }
                 Some(ReplicaResult::Rejected(error)) => {
                     debug!("replica {} rejected a write: {error}", replica.location);
-                    if error.is_disk_full() {
-                        self.full_replicas.add(&replica, &error);
-                    }
                     // Other replicas may have stored the write, so the client cannot be refused until
                     // a rollback has reached them.
-                    let is_rolling_back = writes.give_up(error, &routing);
+                    let is_rolling_back = writes.give_up(error.clone(), &routing);
+                    self.full_replicas
+                        .on_rejected(&replica, &error, is_rolling_back);
                     may_retry_soon &= is_rolling_back;
                 }
                 // The two nodes disagree about the members. The write stays unacknowledged and is sent

@@ -31,9 +31,10 @@
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
 //! A rollback is unsafe if another process may have written the key too, because restoring the previous
-//! value would overwrite that write. This can happen during a rebalance. Another process may then replay a
-//! write of the key, and a process of an older release may even make a new write. If a rollback is unsafe,
-//! the writes continue past their deadline, and their callers are told that the outcome is unknown.
+//! value would overwrite that write. During a rebalance, another process may replay a write of the key, and a
+//! process of an older release may even make a new write. During a network partition, the other side may have
+//! written the key at any time. If a rollback is unsafe, the writes continue past their deadline, and their
+//! callers are told that the outcome is unknown.
 
 use std::sync::Arc;
 
@@ -210,6 +211,16 @@ impl KeyWrites {
         }
     }
 
+    /// Returns true if one of these new writes has a value that is new or longer than the previous value.
+    pub(super) fn need_memory(&self) -> bool {
+        let State::Writing { before, .. } = &self.state else {
+            return false;
+        };
+        let size = |entry: &Entry| entry.value.as_ref().map(|value| value.len());
+        let previous = before.as_ref().and_then(size);
+        self.entries().any(|(_, entry)| size(entry) > previous)
+    }
+
     /// Returns the key that is being written.
     pub fn key(&self) -> Key<'_> {
         Key {
@@ -341,7 +352,9 @@ impl KeyWrites {
         };
         // If another process has coordinated a write of the key since these writes began, a rollback
         // would overwrite that write with the previous value.
-        let is_only_writer = !was_renumbered && routing.has_one_placement_since(&self.ticket);
+        let is_only_writer = !was_renumbered
+            && routing.has_one_placement_since(&self.ticket)
+            && !routing.may_have_other_side();
         if !is_only_writer {
             // The writes can now end only by committing, so every replica must store them even if it is full.
             for write in &mut self.writes {

@@ -33,7 +33,7 @@
 //! | `sender`, `receiver` | Implement the two ends of the `replicate` call. |
 //! | `stalled_writes` | Runs the background thread for stalled writes and replays. |
 //! | `replay` | Starts and ends replays. |
-//! | `full_replicas` | Remembers which replicas have a full disk. |
+//! | `full_replicas` | Remembers which replicas have no room. |
 //!
 //! This module calls `cluster`, `storage`, `partitions`, `legacy` and `dedup`.
 

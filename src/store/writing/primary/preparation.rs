@@ -197,15 +197,13 @@ impl Primary {
         update.apply(&request.key, current, given.unwrap_or_default(), expires_at)
     }
 
-    /// Checks that this node has room for the writes, and that no other replica is known to have a full disk.
+    /// Checks that this node has room for the writes, and that no other replica is known to be full.
     /// Adds the size of the writes to `used_bytes`.
     fn check_room(&self, writes: &KeyWrites, used_bytes: &mut Usage) -> Result<(), StoreError> {
-        // Deletions are sent to a full disk anyway, because they are how users free space.
+        // Deletions are sent to a full replica anyway, because they are how users free space.
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
             let routing = self.view.routing();
-            self.coordinator
-                .full_replicas
-                .check(writes.key(), &routing)?;
+            self.coordinator.full_replicas.check(writes, &routing)?;
         }
         self.storage.check_room(used_bytes, writes.entries())
     }
