@@ -376,6 +376,8 @@ struct NodeStats {
     37: optional i64 node_id,
     /** For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays. */
     38: optional i64 node_age,
+    /** If the node has missed writes that no running member has, the reason with which it refuses calls. */
+    39: optional string outdated,
 }
 
 /** What one node holds for a key. */
@@ -503,6 +505,11 @@ struct RebalanceStatus {
     15: optional Saved saved_in_join,
     /** Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent. */
     16: optional i32 feature_level,
+    /**
+     * False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
+     * true if it is absent.
+     */
+    17: optional bool holds_store,
 }
 
 /** The placements that an admitted node is using. A joining node adopts them. */

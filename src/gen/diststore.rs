@@ -2255,6 +2255,8 @@ pub struct NodeStats {
   pub node_id: Option<i64>,
   /// For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays.
   pub node_age: Option<i64>,
+  /// If the node has missed writes that no running member has, the reason with which it refuses calls.
+  pub outdated: Option<String>,
 }
 
 impl NodeStats {
@@ -2286,6 +2288,7 @@ impl NodeStats {
       full_memory: None,
       node_id: None,
       node_age: None,
+      outdated: None,
     }
   }
 }
@@ -2319,6 +2322,7 @@ impl TSerializable for NodeStats {
     let mut f_36: Option<String> = None;
     let mut f_37: Option<i64> = None;
     let mut f_38: Option<i64> = None;
+    let mut f_39: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2467,6 +2471,10 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_i64()?;
           f_38 = Some(val);
         },
+        39 => {
+          let val = i_prot.read_string()?;
+          f_39 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2501,6 +2509,7 @@ impl TSerializable for NodeStats {
       full_memory: f_36,
       node_id: f_37,
       node_age: f_38,
+      outdated: f_39,
     };
     Ok(ret)
   }
@@ -2662,6 +2671,11 @@ impl TSerializable for NodeStats {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.outdated {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 39))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2696,6 +2710,7 @@ impl Default for NodeStats {
       full_memory: Some("".to_owned()),
       node_id: Some(0),
       node_age: Some(0),
+      outdated: Some("".to_owned()),
     }
   }
 }
@@ -3523,6 +3538,9 @@ pub struct RebalanceStatus {
   pub saved_in_join: Option<Saved>,
   /// Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
   pub feature_level: Option<i32>,
+  /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
+  /// true if it is absent.
+  pub holds_store: Option<bool>,
 }
 
 impl RebalanceStatus {
@@ -3544,6 +3562,7 @@ impl RebalanceStatus {
       is_forced: is_forced.into(),
       saved_in_join: saved_in_join.into(),
       feature_level: None,
+      holds_store: None,
     }
   }
 }
@@ -3567,6 +3586,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_14: Option<bool> = None;
     let mut f_15: Option<Saved> = None;
     let mut f_16: Option<i32> = None;
+    let mut f_17: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3644,6 +3664,10 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_i32()?;
           f_16 = Some(val);
         },
+        17 => {
+          let val = i_prot.read_bool()?;
+          f_17 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3668,6 +3692,7 @@ impl TSerializable for RebalanceStatus {
       is_forced: f_14,
       saved_in_join: f_15,
       feature_level: f_16,
+      holds_store: f_17,
     };
     Ok(ret)
   }
@@ -3758,6 +3783,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.holds_store {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 17))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3782,6 +3812,7 @@ impl Default for RebalanceStatus {
       is_forced: Some(false),
       saved_in_join: None,
       feature_level: Some(0),
+      holds_store: Some(false),
     }
   }
 }

@@ -76,9 +76,15 @@ impl Threads {
 fn move_keys(store: &Store) {
     let view = &store.view;
     let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
+    let mut was_outdated = false;
     while view.wait_until_in_service() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
+        let outdated = store.guard.outdated_reason();
+        if !was_outdated && let Some(reason) = &outdated {
+            warn!("{reason}");
+        }
+        was_outdated = outdated.is_some();
         store.guard.log_missing_members(&mut reported_missing);
         store.guard.remember_members(&view.routing());
         if store.restart.recover_step() {

@@ -176,6 +176,11 @@ impl Node {
         let (mut healthy_since, mut was_unfit) = (None, false);
         let mut isolations = self.isolations();
         while !self.endpoint().shutdown().wait_for(EXAMINATION_PAUSE) {
+            // No examiner is left to say that the cluster needs this node, and nobody else can take over.
+            let members = self.snapshot();
+            if members.live.is_empty() && !members.leaving.is_empty() {
+                return Some("all other members are leaving");
+            }
             let polled_at = Instant::now();
             let condition = Condition::of(&self.poll_examiners(self.location(), None));
             // A node that hangs from time to time only asks for examinations while it runs, and may pass them all.

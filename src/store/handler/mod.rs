@@ -173,6 +173,7 @@ impl LocatorHandler for StoreHandler {
         self.consensus.declare_gone(location)
             | self.view.node.declare_gone(location)
             | self.guard.declare_gone(location)
+            | self.view.rebalance().give_up_writes_of(location)
     }
 
     fn cleanup(&self) {

@@ -42,7 +42,8 @@ impl Source for VisibleStore {
     }
 
     fn is_serving(&self) -> bool {
-        self.store.view.routing().is_serving() && self.store.view.has_quorum()
+        let routing = self.store.view.routing();
+        routing.is_serving() && routing.lost_sources().is_empty() && self.store.view.has_quorum()
     }
 
     fn alarm(&self) -> Option<String> {
@@ -148,6 +149,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .collect(),
         ),
         fault: store.view.node.fault(),
+        outdated: store.guard.outdated_reason(),
         stalled_by: Some(store.peers.stalling().iter().map(Into::into).collect()),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),

@@ -28,6 +28,10 @@ const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
 /// member may have joined that only the dead nodes knew about.
 const LAST_NODE_GRACE: Duration = Duration::from_secs(3);
 
+/// How long the last node waits for a member that is out of service. That member returns as soon as it sees that
+/// all others are leaving, but it looks only between two examinations.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(12);
+
 /// How long a leaving node waits after it has lost its quorum. It cannot hand over any keys without a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,6 +52,9 @@ struct Handoff<'a> {
     successors: Arc<Placement>,
     /// The time since which there has been no other member. None while there is another member.
     alone_since: Option<Instant>,
+    /// Whether a member was out of service while this node was alone. It can take a moment from the return of
+    /// that member until it is in the placement.
+    expects_recall: bool,
 }
 
 /// Blocks until the cluster does not need this node any more, or until the handoff fails, and logs the
@@ -76,6 +83,7 @@ pub(crate) fn wait_for_handoff(
         successors: view.rebalance().current().clone(),
         holders: routing.placements()[0].clone(),
         alone_since: None,
+        expects_recall: false,
     };
     handoff.wait();
 }
@@ -97,6 +105,9 @@ impl Handoff<'_> {
                 return info!(
                     "skipping the handoff, because the cluster is still waiting to be restored from disk"
                 );
+            }
+            if !self.view.routing().lost_sources().is_empty() {
+                return warn!("skipping the handoff, because the keys of this node are outdated");
             }
             if self.is_last_node() {
                 return self.finish_as_last_node();
@@ -185,6 +196,10 @@ impl Handoff<'_> {
             return false;
         }
         let alone_for = self.alone_since.get_or_insert_with(Instant::now).elapsed();
+        self.expects_recall |= !self.view.node.members_out_of_service().is_empty();
+        if self.expects_recall {
+            return alone_for >= RECALL_TIMEOUT;
+        }
         let mut successors = self.successors.members();
         let have_died = successors.any(|node| rebalance.is_down(node));
         !have_died || alone_for >= LAST_NODE_GRACE

@@ -48,7 +48,7 @@ impl Members {
         let revision = self.view.node.revision();
         // A node that is out of service is not on its own ring. The rebalance would take it for a leaving node.
         if self.view.node.is_out_of_service() {
-            return;
+            return self.view.rebalance().on_out_of_service();
         }
         if self.view.routing().stops_on_split() {
             // A process behind a firewall must not be mistaken for a process that has exited.
@@ -60,6 +60,7 @@ impl Members {
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
         rebalance.set_silent_members(!self.view.silent_members().is_empty());
+        rebalance.set_members_out_of_service(!self.view.node.members_out_of_service().is_empty());
         let mut removed = Vec::new();
         if let Some(lease_status) = self.view.agreement.lease_status() {
             let (authority, members) = by_consensus(&lease_status);

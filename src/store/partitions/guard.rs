@@ -1,6 +1,6 @@
 //! `PartitionGuard`: refuses the client calls that are unsafe while other members are absent.
 //!
-//! - The guard refuses every call while this node is out of service.
+//! - The guard refuses every call while this node is out of service, or has outdated keys that no peer can update.
 //! - With `--on-split stop`, it refuses every call if this node cannot reach a majority.
 //! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
 //! - It refuses to report a key as missing if all replicas of the key could be among the
@@ -101,6 +101,9 @@ impl PartitionGuard {
             let reason = format!("this node is out of service, because {fault}; try another node");
             return Err(RefusalKind::Unavailable.because(reason));
         }
+        if let Some(reason) = self.outdated_reason() {
+            return Err(RefusalKind::Unavailable.because(reason));
+        }
         // The two quorum checks only spare the client a wait that would end in a refusal. Safety does not
         // depend on them, because each read and write checks `View::is_current` itself.
         let uses_consensus = self.view.routing().is_agreed();
@@ -116,6 +119,22 @@ impl PartitionGuard {
             return Err(RefusalKind::Unavailable.because(NO_QUORUM));
         }
         Ok(())
+    }
+
+    /// Explains why this node does not serve, if it has missed writes that no running member has.
+    pub fn outdated_reason(&self) -> Option<String> {
+        let routing = self.view.routing();
+        if routing.lost_sources().is_empty() {
+            return None;
+        }
+        let members: Vec<&str> = routing.lost_sources().iter().map(Location::name).collect();
+        Some(format!(
+            "{} has missed writes while it was out of service, and no running member has them; start {} from \
+             their data directories, or declare them gone to serve the outdated keys (storestatus \
+             --declare-gone), or restart the node without its keys",
+            routing.me().location,
+            members.join(", ")
+        ))
     }
 
     /// Checks that this node may report a key as missing.

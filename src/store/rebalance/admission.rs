@@ -80,7 +80,10 @@ impl Rebalance {
         if self.is_admitted || !may_start {
             return;
         }
-        if !self.none_is_admitted() || !self.may_start_list() {
+        if !self.none_is_admitted()
+            || !self.may_start_list()
+            || self.must_wait_for_outdated_member()
+        {
             return;
         }
         // Wait until enough members have returned with their disks, or acknowledged writes could be lost.

@@ -35,6 +35,7 @@ impl Rebalance {
             recovered: self.recovered(),
             is_forced: self.is_forced(),
             feature_level: FEATURE_LEVEL,
+            holds_store: self.holds_store(),
         }
     }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::fence;
 use super::Phase;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
+use crate::location::Location;
 use crate::store::features::Feature;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::writer_of;
@@ -69,6 +70,8 @@ pub struct Routing {
     pub(super) has_silent_members: bool,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
+    /// The members that had the writes which this node has missed, if no peer has those writes.
+    pub(super) lost_sources: Vec<Location>,
     /// The [feature level](crate::store::features) of each active peer that has sent its status.
     pub(super) feature_levels: BTreeMap<NodeId, i32>,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
@@ -100,6 +103,7 @@ impl Routing {
             has_unknown_writer: false,
             has_silent_members: false,
             missing: Vec::new(),
+            lost_sources: Vec::new(),
             feature_levels: BTreeMap::new(),
             write_counter: Arc::default(),
         }
@@ -197,6 +201,12 @@ impl Routing {
     /// list is empty at all other times.
     pub fn missing(&self) -> &[NodeId] {
         &self.missing
+    }
+
+    /// Returns the members that continued without this node while it was out of service, if no peer has the
+    /// writes that they made. The list is empty at all other times.
+    pub fn lost_sources(&self) -> &[Location] {
+        &self.lost_sources
     }
 
     /// Returns the feature level of each active peer that has reported it. A peer does so while it joins.
@@ -448,7 +458,9 @@ impl Routing {
         // A leaving node may replay even if it was never admitted. Otherwise the writes that it holds would
         // stay pending, and it could never hand their keys over to the remaining nodes.
         let is_leaving = !self.current().contains(&self.me);
+        // A replay would pass an outdated entry to nodes that have nothing newer.
         self.reconfirmed_by.is_none()
+            && self.lost_sources.is_empty()
             && self.read_placement.is_some()
             && (self.is_admitted || is_leaving)
     }

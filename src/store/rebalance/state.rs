@@ -87,6 +87,11 @@ pub struct Rebalance {
     pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
+    /// Whether this node has reached the `Synced` phase as a member at least once.
+    pub(super) was_synced: bool,
+    /// The members that continued without this node while it was out of service. Empty once it is synced again.
+    pub(super) outdated_by: BTreeSet<Location>,
+    pub(super) has_members_out_of_service: bool,
     /// What this node has saved on disk. None if it has no data directory.
     pub(super) storage: Option<DiskState>,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
@@ -122,6 +127,9 @@ impl Rebalance {
             attempt_id: 0,
             sources: BTreeMap::new(),
             switch_number: 0,
+            was_synced: false,
+            outdated_by: BTreeSet::new(),
+            has_members_out_of_service: false,
             storage: None,
             restored: None,
         }

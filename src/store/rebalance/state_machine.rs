@@ -182,6 +182,7 @@ impl Rebalance {
         self.routing.has_unknown_writer =
             undrained.any(|node| self.may_have_unknown_placement(node));
         self.routing.missing = self.missing();
+        self.routing.lost_sources = self.lost_sources();
         let level = |node: &NodeId| Some((node.clone(), self.statuses.get(node)?.feature_level));
         self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();
         debug_assert!(
@@ -215,6 +216,10 @@ impl Rebalance {
             let current = self.current().id();
             self.routing.synced.insert(current);
             self.routing.holds_read_placement |= self.reads_by_current();
+            if self.current().contains(&self.me) {
+                self.was_synced = true;
+                self.outdated_by.clear();
+            }
         }
         if self.is_ready_for(Phase::Switched) && self.may_switch() {
             self.switch_number = self.next_switch_number();
@@ -246,6 +251,7 @@ impl Rebalance {
                 self.sources.values().all(Option::is_none)
                     && self.read_placement.is_some()
                     && self.awaited().is_empty()
+                    && !self.lacks_source()
             }
             (Phase::Synced, Phase::Switched) => {
                 // All members must be synced, or a read could reach a member that lacks the key. A quorum is

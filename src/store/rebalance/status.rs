@@ -58,6 +58,8 @@ pub struct RebalanceStatus {
     pub is_forced: bool,
     /// Says which [features](crate::store::features) the sender supports.
     pub feature_level: i32,
+    /// Whether the sender has keys, and does not know of any writes that it has missed.
+    pub holds_store: bool,
 }
 
 /// The placement list and the cluster settings, which an admitted node sends to a joining node.

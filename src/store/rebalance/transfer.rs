@@ -215,7 +215,7 @@ impl Rebalance {
             return None;
         }
         // If the other members may have continued without this node, its keys may be stale.
-        if self.reconfirmed_by.is_some() || self.is_considered_gone {
+        if self.reconfirmed_by.is_some() || self.is_considered_gone || self.lacks_source() {
             return None;
         }
         // Without a placement list, this node cannot tell which keys it is responsible for.

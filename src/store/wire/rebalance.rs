@@ -72,6 +72,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
             feature_level: Some(status.feature_level),
+            holds_store: Some(status.holds_store),
         }
     }
 }
@@ -101,6 +102,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
                 .transpose()?,
             is_forced: status.is_forced.unwrap_or(false),
             feature_level: status.feature_level.unwrap_or(0),
+            holds_store: status.holds_store.unwrap_or(true),
         })
     }
 }

@@ -80,6 +80,10 @@ impl StoreStatus {
     pub fn verdict(&self) -> String {
         let without_reply = self.store_nodes().filter(|node| node.stats.is_none());
         let (without_reply, all) = (without_reply.count(), self.nodes.len());
+        let mut outdated = self.stats().filter_map(|stats| stats.outdated.as_ref());
+        if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
+            return format!("outdated: {reason}");
+        }
         let out_of_reach = self.silent();
         if !out_of_reach.is_empty() {
             return self.split(&out_of_reach);

@@ -642,6 +642,7 @@ class NodeStats(TBase):
      - full_memory: If the node has reached its memory limit, the reason with which it refuses writes.
      - node_id: The random id in the node's data directory, if it has one. A copy of the directory has the same id.
      - node_age: For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays.
+     - outdated: If the node has missed writes that no running member has, the reason with which it refuses calls.
 
     """
 
@@ -672,10 +673,11 @@ class NodeStats(TBase):
         'full_memory',
         'node_id',
         'node_age',
+        'outdated',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -702,6 +704,7 @@ class NodeStats(TBase):
         self.full_memory = full_memory
         self.node_id = node_id
         self.node_age = node_age
+        self.outdated = outdated
 
 
 class HeldCopy(TBase):
@@ -907,6 +910,8 @@ class RebalanceStatus(TBase):
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
     an older node could mistake such a state for the newest one.
      - feature_level: Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
+     - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
+    true if it is absent.
 
     """
 
@@ -927,10 +932,11 @@ class RebalanceStatus(TBase):
         'is_forced',
         'saved_in_join',
         'feature_level',
+        'holds_store',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -947,6 +953,7 @@ class RebalanceStatus(TBase):
         self.is_forced = is_forced
         self.saved_in_join = saved_in_join
         self.feature_level = feature_level
+        self.holds_store = holds_store
 
 
 class PlacementHistory(TBase):
@@ -1640,6 +1647,7 @@ NodeStats.thrift_spec = (
     (36, TType.STRING, 'full_memory', 'UTF8', None, ),  # 36
     (37, TType.I64, 'node_id', None, None, ),  # 37
     (38, TType.I64, 'node_age', None, None, ),  # 38
+    (39, TType.STRING, 'outdated', 'UTF8', None, ),  # 39
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
@@ -1713,6 +1721,7 @@ RebalanceStatus.thrift_spec = (
     (14, TType.BOOL, 'is_forced', None, None, ),  # 14
     (15, TType.STRUCT, 'saved_in_join', [Saved, None], None, ),  # 15
     (16, TType.I32, 'feature_level', None, None, ),  # 16
+    (17, TType.BOOL, 'holds_store', None, None, ),  # 17
 )
 all_structs.append(PlacementHistory)
 PlacementHistory.thrift_spec = (
