@@ -52,7 +52,7 @@ use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::request::{Executed, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest};
-use crate::store::types::{CLIENT_TIMEOUT, Client, unix_millis};
+use crate::store::types::{CLIENT_TIMEOUT, Client};
 use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
 
@@ -216,8 +216,8 @@ impl StoreClient {
         if_version: Option<i64>,
     ) -> Result<Conditional, Error> {
         check_size(key, Some(value))?;
-        let value = Value::from(value).expiring(ttl, unix_millis());
-        self.write(key, Some(value), if_version).map(Into::into)
+        let terms = Terms::expiring(ttl, if_version);
+        Ok(self.execute(key, Some(value.into()), terms)?.outcome.into())
     }
 
     /// Deletes `key` only if it currently has `version`.

@@ -33,7 +33,7 @@ use crate::store::reading::network_scan::{Network, SETTLE_TIMEOUT};
 use crate::store::request::{
     Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
-use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client, unix_millis};
+use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
 use crate::store::versions::Value;
 use crate::store::writing::forwarder::WriteForwarder;
 use crate::sys::{Instant, Mutex};
@@ -156,8 +156,8 @@ impl RingClient {
     /// Fails in the same cases as [`put`](RingClient::put), and if the cluster has legacy nodes. Check
     /// [`Error::may_have_taken_effect`] to learn whether the value may have been written.
     pub fn put_expiring(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<(), Error> {
-        let value = Value::from(value).expiring(ttl, unix_millis());
-        self.write(key, Some(value), None).map(drop)
+        let terms = Terms::expiring(ttl, None);
+        self.execute(key, Some(value.into()), terms).map(drop)
     }
 
     /// Sets `key` to `value` only if the key currently has `version`. Pass 0 to require that the key has no
@@ -184,8 +184,8 @@ impl RingClient {
         ttl: Duration,
         version: i64,
     ) -> Result<Conditional, Error> {
-        let value = Value::from(value).expiring(ttl, unix_millis());
-        Ok(self.write(key, Some(value), Some(version))?.into())
+        let terms = Terms::expiring(ttl, Some(version));
+        Ok(self.execute(key, Some(value.into()), terms)?.outcome.into())
     }
 
     /// Deletes `key` only if it currently has `version`.

@@ -9,6 +9,10 @@
 //! * A **read**, after which the key's next operations are applied to the entry until one changes it. The new
 //!   entry is written on the condition that the key still has the entry that was read. If it does not, that
 //!   operation is tried again in the next round.
+//!
+//! Time passes between two steps, which matters for `SET k 0 EX 1 NX` followed by `INCR k`: if the value expired
+//! in between, the increment would create a counter that never expires. Such operations are *joined*. They are
+//! applied to the entry at one instant and share one write, like a transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,43 +68,55 @@ pub(super) fn direct_write(
     key: &[u8],
     operation: &Operation<'_>,
 ) -> Option<(Change, Acknowledgement)> {
-    let change = |value: Option<&[u8]>, terms, expires_at| Change {
-        key: key.to_vec(),
-        value: value.map(|value| Value::of(key, value)),
-        terms,
-        expires_at,
+    let is_over = |expiry: Expiry| match expiry {
+        Expiry::Keep | Expiry::Never => false,
+        Expiry::At(date) => date <= store.date(),
+        Expiry::After(millis) => millis <= 0,
     };
     match *operation {
         Operation::Delete => Some((
-            change(None, Terms::write(None), None),
+            change(key, None, Terms::write(None), Expiry::Never),
             Acknowledgement::Existed,
         )),
         Operation::Increment(amount) => Some((
-            change(None, Terms::increment(amount, None), None),
+            change(key, None, Terms::increment(amount, None), Expiry::Keep),
             Acknowledgement::Number,
         )),
-        Operation::Expire(date, only) if only == ExpireIf::default() && date > store.date() => {
-            let touch = change(None, Terms::touch(None, None), Some(date));
+        Operation::Expire(expiry, only) if only == ExpireIf::default() && !is_over(expiry) => {
+            let touch = change(key, None, Terms::touch(None, None), expiry);
             Some((touch, Acknowledgement::Existed))
         }
-        Operation::Set(set) if set.reply != SetReply::OldValue => {
+        Operation::Set(set) if set.reply != SetReply::OldValue && !is_over(set.expiry) => {
             let if_version = match set.condition {
                 _ if set.value.len() > store.max_value() => return None,
                 SetIf::Always => None,
                 SetIf::Absent => Some(0),
                 SetIf::Present | SetIf::Equal(_) | SetIf::NotEqual(_) => return None,
             };
-            let (terms, expires_at) = match set.expiry {
-                Expiry::Keep => (Terms::keep_ttl(if_version), None),
-                Expiry::Never => (Terms::write(if_version), None),
-                Expiry::At(date) if date > store.date() => (Terms::write(if_version), Some(date)),
-                Expiry::At(_) => return None,
+            let terms = match set.expiry {
+                Expiry::Keep => Terms::keep_ttl(if_version),
+                _ => Terms::write(if_version),
             };
-            let write = change(Some(set.value), terms, expires_at);
+            let write = change(key, Some(set.value), terms, set.expiry);
             Some((write, Acknowledgement::Set(set.reply)))
         }
         _ => None,
     }
+}
+
+fn change(key: &[u8], value: Option<&[u8]>, terms: Terms, expiry: Expiry) -> Change {
+    let mut change = Change {
+        key: key.to_vec(),
+        value: value.map(|value| Value::of(key, value)),
+        terms,
+        expires_at: None,
+    };
+    match expiry {
+        Expiry::Keep | Expiry::Never => (),
+        Expiry::At(date) => change.expires_at = Some(date),
+        Expiry::After(millis) => change.terms.ttl = Some(Duration::from_millis(millis as u64)),
+    }
+    change
 }
 
 /// Runs the operations, and returns their replies in the same order.
@@ -139,7 +155,7 @@ struct Lane<'a> {
     indexes: Vec<usize>,
     /// How many of them have their reply.
     done: usize,
-    /// False once a merged increment has overflowed, because some of its parts may still fit.
+    /// False once a write for several operations has been refused, because some of them may still succeed.
     may_merge: bool,
     /// When the next operation first lost against another writer, and how often it has lost.
     conflicts: Option<(Instant, u32)>,
@@ -155,8 +171,8 @@ impl Lane<'_> {
 enum Step {
     /// A direct write for this many operations.
     Direct(usize, Acknowledgement),
-    /// The conditional write of one operation, which has this reply if the condition is met.
-    Conditional(Reply),
+    /// The conditional write of the operations that have these replies if the condition is met.
+    Conditional(Vec<Reply>),
 }
 
 struct Batch<'a> {
@@ -187,9 +203,9 @@ impl Batch<'_> {
         for (lane, entry) in reading.into_iter().zip(entries) {
             match entry {
                 Ok(entry) => {
-                    if let Some((change, reply)) = self.apply(lane, entry, now) {
+                    if let Some((change, replies)) = self.apply(lane, entry, now) {
                         changes.push(change);
-                        steps.push((lane, Step::Conditional(reply)));
+                        steps.push((lane, Step::Conditional(replies)));
                     }
                 }
                 Err(error) => self.abandon(lane, error),
@@ -227,8 +243,24 @@ impl Batch<'_> {
             }
             count += 1;
         }
+        if self.joined_count(lane, count - 1) > 1 {
+            return None;
+        }
         let (change, acknowledgement) = direct_write(self.store, lane.key, merged)?;
         Some((change, Step::Direct(count, acknowledgement)))
+    }
+
+    /// Returns how many of the lane's waiting operations must take effect at one instant, counted from the
+    /// operation at `first`. If that operation sets an expiry, they include all that would inherit the expiry.
+    fn joined_count(&self, lane: &Lane<'_>, first: usize) -> usize {
+        let operation = |index: &usize| &self.operations[*index].1;
+        let waiting = &lane.waiting()[first..];
+        if !lane.may_merge || !operation(&waiting[0]).sets_expiry() {
+            return 1;
+        }
+        let mut operations = waiting.iter().map(operation);
+        let last = operations.rposition(Operation::inherits_expiry);
+        last.map_or(1, |last| last + 1)
     }
 
     /// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
@@ -267,14 +299,14 @@ impl Batch<'_> {
         entries
     }
 
-    /// Applies the lane's operations to `entry` until one changes it. Returns the write for that change, and the
-    /// reply that the operation gets if the write succeeds.
+    /// Applies the lane's operations to `entry` until one changes it, and then the operations that are joined to
+    /// that one. Returns the write for the change, and the replies that the operations get if the write succeeds.
     fn apply(
         &mut self,
         lane: &mut Lane<'_>,
         entry: Option<Entry>,
         now: i64,
-    ) -> Option<(Change, Reply)> {
+    ) -> Option<(Change, Vec<Reply>)> {
         let version = match &entry {
             Some(entry) if !entry.is_tombstone() => entry.version,
             _ => 0,
@@ -282,14 +314,19 @@ impl Batch<'_> {
         let mut state = State::new(entry, now, self.store.max_value());
         let done_before = lane.done;
         while let Some(index) = lane.waiting().first() {
-            let operation = &self.operations[*index].1;
             // A later write is left to the next round, in which it may not need a condition.
-            if lane.done > done_before && may_write_directly(operation) {
+            if lane.done > done_before && may_write_directly(&self.operations[*index].1) {
                 return None;
             }
-            let reply = state.apply(operation);
+            let mut replies = Vec::new();
+            for index in &lane.waiting()[..self.joined_count(lane, 0)] {
+                replies.push(state.apply(&self.operations[*index].1));
+                if state.computed_bytes > BYTES_PER_ROUND {
+                    break;
+                }
+            }
             if !state.is_changed {
-                self.answer(lane, reply);
+                self.answer_all(lane, replies);
                 continue;
             }
             if self.working_bytes + state.computed_bytes > MAX_WORKING_BYTES {
@@ -297,15 +334,11 @@ impl Batch<'_> {
                 return None;
             }
             self.working_bytes += state.computed_bytes;
-            // The expiry is written as a date. If the value has expired since the read, the new value is then
-            // expired too, and the operation counts as having happened at the read.
-            let change = Change {
-                key: lane.key.to_vec(),
-                value: state.value.map(|value| Value::of(lane.key, &value)),
-                terms: Terms::write(Some(version)),
-                expires_at: state.expires_at,
-            };
-            return Some((change, reply));
+            // An expiry that the value keeps is written as a date. If the value has expired since the read, the
+            // new value is then expired too, and the operation counts as having happened at the read.
+            let terms = Terms::write(Some(version));
+            let write = change(lane.key, state.value.as_deref(), terms, state.expiry);
+            return Some((write, replies));
         }
         None
     }
@@ -315,13 +348,15 @@ impl Batch<'_> {
             (Step::Direct(2.., _), Err(e)) if e.kind() == RefusalKind::Overflow => {
                 lane.may_merge = false;
             }
+            (Step::Conditional(replies), Err(e)) if replies.len() > 1 && !is_cluster_fault(&e) => {
+                lane.may_merge = false;
+            }
             (step, Err(e)) => {
                 let count = match step {
                     Step::Direct(count, _) => count,
-                    Step::Conditional(_) => 1,
+                    Step::Conditional(replies) => replies.len(),
                 };
-                let is_cluster_fault =
-                    e.may_have_taken_effect() || e.kind() == RefusalKind::Unavailable;
+                let is_cluster_fault = is_cluster_fault(&e);
                 let reply = Reply::from(e);
                 for _ in 0..count {
                     self.answer(lane, reply.clone());
@@ -342,7 +377,7 @@ impl Batch<'_> {
                     self.abandon(lane, NOT_EXECUTED);
                 }
             }
-            (Step::Conditional(reply), Ok(_)) => self.answer(lane, reply),
+            (Step::Conditional(replies), Ok(_)) => self.answer_all(lane, replies),
         }
     }
 
@@ -369,12 +404,23 @@ impl Batch<'_> {
         lane.conflicts = None;
     }
 
+    fn answer_all(&mut self, lane: &mut Lane<'_>, replies: Vec<Reply>) {
+        for reply in replies {
+            self.answer(lane, reply);
+        }
+    }
+
     /// Answers all remaining operations of a lane with an error.
     fn abandon(&mut self, lane: &mut Lane<'_>, error: Reply) {
         while !lane.waiting().is_empty() {
             self.answer(lane, error.clone());
         }
     }
+}
+
+/// Returns true if a write has failed because of the cluster's state, and not because of what it wanted to write.
+fn is_cluster_fault(error: &StoreError) -> bool {
+    error.may_have_taken_effect() || error.kind() == RefusalKind::Unavailable
 }
 
 /// Returns false if an operation can never be a direct write.

@@ -34,10 +34,36 @@ pub(super) enum Operation<'a> {
     SetBit(usize, bool),
     Increment(i64),
     IncrementFloat(Float),
-    Expire(i64, ExpireIf),
+    Expire(Expiry, ExpireIf),
     Persist,
     /// Applies all operations as one, if the key still has the watched version.
     Transaction(Vec<Operation<'a>>, Option<i64>),
+}
+
+impl Operation<'_> {
+    /// Returns true if the operation may give the value an expiry.
+    pub fn sets_expiry(&self) -> bool {
+        let (Operation::Set(Set { expiry, .. })
+        | Operation::GetExpiring(expiry)
+        | Operation::Expire(expiry, _)) = self
+        else {
+            return false;
+        };
+        matches!(expiry, Expiry::At(_) | Expiry::After(_))
+    }
+
+    /// Returns true if the operation keeps the expiry of a value, but creates a lasting value in an empty key.
+    pub fn inherits_expiry(&self) -> bool {
+        match self {
+            Operation::Set(set) => set.expiry == Expiry::Keep,
+            Operation::Append(_)
+            | Operation::SetRange(..)
+            | Operation::SetBit(..)
+            | Operation::Increment(_)
+            | Operation::IncrementFloat(_) => true,
+            _ => false,
+        }
+    }
 }
 
 /// `SET` and its relatives.
@@ -72,6 +98,19 @@ pub(super) enum Expiry {
     Keep,
     Never,
     At(i64),
+    /// This many milliseconds after the write takes effect, however long it takes to get there.
+    After(i64),
+}
+
+impl Expiry {
+    /// Returns the date that this expiry sets if it takes effect at `now`.
+    pub fn date(self, now: i64) -> Option<i64> {
+        match self {
+            Expiry::Keep | Expiry::Never => None,
+            Expiry::At(date) => Some(date),
+            Expiry::After(millis) => Some(now.saturating_add(millis)),
+        }
+    }
 }
 
 /// The options `NX`, `XX`, `GT` and `LT` of `EXPIRE`. All that are set must hold.
@@ -119,15 +158,17 @@ impl SetReply {
 /// A key's entry while operations are applied to it.
 #[derive(Debug, Clone)]
 pub(super) struct State {
-    /// The value. Its own expiry is out of date, and `expires_at` replaces it.
+    /// The value. Its own expiry is out of date, and `expiry` replaces it.
     pub value: Option<Value>,
-    pub expires_at: Option<i64>,
+    /// This is never `Keep`.
+    pub expiry: Expiry,
     /// True if the entry must be written back.
     pub is_changed: bool,
     /// The total size of the values that the operations have computed.
     pub computed_bytes: usize,
     /// The version of the entry that was read, which may be a tombstone.
     version: i64,
+    /// The instant at which all operations take effect.
     now: i64,
     max_value: usize,
 }
@@ -136,7 +177,7 @@ impl State {
     pub fn new(entry: Option<Entry>, now: i64, max_value: usize) -> State {
         let entry = entry.unwrap_or_default();
         State {
-            expires_at: entry.expires_at(),
+            expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
             value: entry.value,
             is_changed: false,
@@ -199,9 +240,9 @@ impl State {
                 self.replace(sum.as_bytes());
                 Reply::Bytes(sum.into())
             }
-            Operation::Expire(date, condition) => flag(self.expire(date, condition)),
+            Operation::Expire(expiry, condition) => flag(self.expire(expiry, condition)),
             Operation::Persist => {
-                let had_expiry = self.expires_at.is_some();
+                let had_expiry = self.expiry != Expiry::Never;
                 self.set_expiry(Expiry::Never);
                 flag(had_expiry)
             }
@@ -275,46 +316,45 @@ impl State {
     /// Deletes the value, and returns whether there was one.
     fn delete(&mut self) -> bool {
         let existed = self.value.take().is_some();
-        self.expires_at = None;
+        self.expiry = Expiry::Never;
         self.is_changed |= existed;
         existed
     }
 
-    fn expire(&mut self, date: i64, condition: ExpireIf) -> bool {
+    fn expire(&mut self, expiry: Expiry, condition: ExpireIf) -> bool {
+        let date = expiry.date(self.now);
         // For `GT` and `LT`, a value without an expiry expires later than any other.
-        let is_met = match self.expires_at {
+        let is_met = match self.expiry.date(self.now) {
             _ if self.value.is_none() => false,
             None => !condition.is_expiring && !condition.is_later,
-            Some(old) => {
+            old => {
                 !condition.is_lasting
                     && (!condition.is_later || date > old)
                     && (!condition.is_earlier || date < old)
             }
         };
         if is_met {
-            self.set_expiry(Expiry::At(date));
+            self.set_expiry(expiry);
         }
         is_met
     }
 
     /// Changes the expiry of the value, if there is a value. A date in the past deletes it.
     fn set_expiry(&mut self, expiry: Expiry) {
-        match expiry {
-            Expiry::Keep => (),
-            Expiry::Never => self.is_changed |= self.expires_at.take().is_some(),
-            Expiry::At(date) if date <= self.now || self.value.is_none() => {
-                self.delete();
-            }
-            Expiry::At(date) => {
-                self.expires_at = Some(date);
-                self.is_changed = true;
-            }
+        if expiry == Expiry::Keep || self.value.is_none() {
+            return;
         }
+        if expiry.date(self.now).is_some_and(|date| date <= self.now) {
+            self.delete();
+            return;
+        }
+        self.is_changed |= expiry != Expiry::Never || self.expiry != Expiry::Never;
+        self.expiry = expiry;
     }
 
     /// Returns the expiry in the given form, -1 if there is none, and -2 if there is no value.
     fn expiry_in(&self, form: TimeForm) -> i64 {
-        match (&self.value, self.expires_at) {
+        match (&self.value, self.expiry.date(self.now)) {
             (None, _) => -2,
             (Some(_), None) => -1,
             (Some(_), Some(date)) => {

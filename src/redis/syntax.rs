@@ -11,7 +11,7 @@ pub(super) struct Call<'a, 'b> {
     pub name: &'static str,
     /// The arguments after the key.
     pub rest: &'b [&'a [u8]],
-    /// The present date, from which a time to live counts.
+    /// The present date, with which a time to live must not overflow.
     pub now: i64,
 }
 
@@ -228,8 +228,8 @@ impl<'a> Call<'a, '_> {
         if only.is_later && only.is_earlier {
             return Err(incompatible("GT and LT"));
         }
-        let date = self.date(integer(self.rest[0])?, form)?;
-        Ok(Operation::Expire(date, only))
+        let expiry = self.timed(integer(self.rest[0])?, form)?;
+        Ok(Operation::Expire(expiry, only))
     }
 
     /// Returns the expiry that an option of `SET` or `GETEX` asks for.
@@ -239,16 +239,21 @@ impl<'a> Call<'a, '_> {
             Some(ExpiryOption::Fixed(expiry)) => Ok(expiry),
             Some(ExpiryOption::Timed(form, time)) => match integer(time)? {
                 ..=0 => Err(self.invalid_time()),
-                time => Ok(Expiry::At(self.date(time, form)?)),
+                time => self.timed(time, form),
             },
         }
     }
 
-    fn date(&self, time: i64, form: TimeForm) -> Result<i64, Reply> {
+    fn timed(&self, time: i64, form: TimeForm) -> Result<Expiry, Reply> {
         let (unit, origin) = form.scale(self.now);
         let millis = time.checked_mul(unit);
-        let date = millis.and_then(|millis| millis.checked_add(origin));
-        date.ok_or_else(|| self.invalid_time())
+        let Some(millis) = millis.filter(|millis| millis.checked_add(origin).is_some()) else {
+            return Err(self.invalid_time());
+        };
+        Ok(match form {
+            TimeForm::Seconds | TimeForm::Millis => Expiry::After(millis),
+            TimeForm::UnixSeconds | TimeForm::UnixMillis => Expiry::At(millis),
+        })
     }
 
     fn invalid_time(&self) -> Reply {

@@ -7,7 +7,7 @@ use super::limits::MAX_VALUE;
 use super::placement::Key;
 use super::reading::network_scan::NetworkScan;
 use super::rebalance::ReadRoute;
-use super::request::{Terms, WriteRequest};
+use super::request::{Lifetime, Terms, WriteRequest};
 use super::store::Store;
 use super::table::STRIPES;
 use super::types::{call_deadline, in_millis};
@@ -206,7 +206,7 @@ impl Store {
             let node = &self.view.node;
             let time = date.saturating_sub(node.date_of(0));
             request.expires_at = Some(time);
-            request.expires = in_millis(time.saturating_sub(node.time()));
+            request.expires = in_millis(time.saturating_sub(node.time())).map(Lifetime::Until);
         }
         request
     }

@@ -81,14 +81,23 @@ pub struct WriteRequest {
     pub deadline: Instant,
     /// The condition that the key must meet for the write to take effect, if there is one.
     pub condition: Option<Condition>,
-    /// The time at which the value expires, on this process's clock. The primary converts it to cluster time.
-    pub expires: Option<Instant>,
-    /// The same time in cluster time, if the caller wants exactly that. An older primary does not get it.
+    /// When the value expires. The primary converts this to cluster time.
+    pub expires: Option<Lifetime>,
+    /// The expiry in cluster time, if the caller wants exactly that. An older primary does not get it.
     pub expires_at: Option<i64>,
     /// The destination of the latest attempt that this process has sent.
     pub sent_to: SentTo,
     /// True if this process chose the id, and starts the write again under a new id if it is rolled back.
     pub may_restart: bool,
+}
+
+/// How long the value of a write lives.
+#[derive(Debug, Clone, Copy)]
+pub enum Lifetime {
+    /// It lives for this many milliseconds from when it is written. A delay on the way does not shorten that.
+    For(i64),
+    /// It lives until this time on this process's clock.
+    Until(Instant),
 }
 
 /// Everything that a caller can ask of a write, apart from its key and its value.
@@ -98,7 +107,7 @@ pub struct Terms {
     pub if_version: Option<i64>,
     /// How the new entry derives from the key's current entry, if it does.
     pub update: Option<Update>,
-    /// The time to live of an update. Other writes have their expiry in their value.
+    /// The time to live, which counts from when the value is written. A date of expiry is part of the value.
     pub ttl: Option<Duration>,
 }
 
@@ -108,6 +117,14 @@ impl Terms {
         Terms {
             if_version,
             ..Terms::default()
+        }
+    }
+
+    /// Returns the terms of a write whose value expires after `ttl`.
+    pub fn expiring(ttl: Duration, if_version: Option<i64>) -> Terms {
+        Terms {
+            ttl: Some(ttl),
+            ..Terms::write(if_version)
         }
     }
 
@@ -155,7 +172,7 @@ impl WriteRequest {
     pub fn new((key, value): Mutation, id: WriteId, time: Duration) -> WriteRequest {
         let started = Instant::now();
         WriteRequest {
-            expires: expiry_of(value.as_ref()),
+            expires: expiry_of(value.as_ref()).map(Lifetime::Until),
             expires_at: None,
             key,
             value,
@@ -176,7 +193,7 @@ impl WriteRequest {
         self.update = terms.update;
         if let Some(ttl) = terms.ttl {
             // A time to live that the clock cannot express never ends.
-            self.expires = self.started.checked_add(ttl);
+            self.expires = i64::try_from(ttl.as_millis()).ok().map(Lifetime::For);
         }
         self
     }
@@ -208,9 +225,25 @@ impl WriteRequest {
     /// Returns the remaining time to live in milliseconds, or None if the value does not expire. The result is
     /// at least 1, even if the expiry time has passed.
     pub fn ttl(&self) -> Option<i64> {
-        let remaining = self.expires?.saturating_duration_since(Instant::now());
-        let millis = i64::try_from(remaining.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
+        let millis = match self.expires? {
+            Lifetime::For(millis) => millis,
+            Lifetime::Until(end) => {
+                let remaining = end.saturating_duration_since(Instant::now());
+                i64::try_from(remaining.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX)
+            }
+        };
         Some(millis.max(1))
+    }
+
+    /// Returns the time to live that begins when this write takes effect, in milliseconds. Returns None if the
+    /// value gets a date, keeps its expiry or does not expire. `has_value` says whether the key has a value before.
+    pub fn own_ttl(&self, has_value: bool) -> Option<i64> {
+        let keeps_expiry =
+            has_value && matches!(self.update, Some(Update::Increment(_) | Update::KeepTtl));
+        match self.expires? {
+            Lifetime::For(_) if !keeps_expiry && self.expires_at.is_none() => self.ttl(),
+            Lifetime::For(_) | Lifetime::Until(_) => None,
+        }
     }
 
     /// Returns true if the result of this write depends on the key's current entry. This is the case for a

@@ -23,6 +23,7 @@
 //! | Writing, conditional | `on_newer`, `on_own` | The state changes to RollingBack. |
 //! | Writing | `give_up`, if a rollback is safe | The state changes to RollingBack. |
 //! | Writing | `give_up`, otherwise | The writes continue, and the replicas must keep them. |
+//! | Writing | `restart_ttl`, once | The last write gets a new expiry and version, and is sent again. |
 //! | RollingBack | `on_newer` | The reply counts as an acknowledgement. |
 //! | Replaying | `on_newer`, `on_own` | The replay is marked as superseded. |
 //! | Replaying, superseded | `replay_again` | The mark is cleared, and the replay starts again. |
@@ -81,6 +82,8 @@ enum State {
         /// True if the writes got larger versions because another process had written the key. A rollback
         /// would overwrite that other write.
         was_renumbered: bool,
+        /// The time to live that the last write has given its value, in milliseconds, unless it was restarted.
+        ttl: Option<i64>,
     },
     /// This process has given up on its writes and is replicating the previous value.
     RollingBack {
@@ -131,6 +134,7 @@ impl KeyWrites {
                 before,
                 is_conditional: false,
                 was_renumbered: false,
+                ttl: None,
             },
         }
     }
@@ -198,6 +202,36 @@ impl KeyWrites {
             *is_conditional = true;
         }
         self
+    }
+
+    /// Records that the last write gives its value this time to live, in milliseconds.
+    pub(crate) fn with_ttl(mut self, millis: Option<i64>) -> KeyWrites {
+        if let State::Writing { ttl, .. } = &mut self.state {
+            *ttl = millis;
+        }
+        self
+    }
+
+    /// Lets the time to live of the last write start again at the cluster time `now`, if replication has used it
+    /// up. Returns true if the writes must be sent again. Otherwise a client would be told of a value that nobody
+    /// can read.
+    ///
+    /// This happens only once, because a time to live can be shorter than any round of replication.
+    pub(super) fn restart_ttl(&mut self, now: i64) -> bool {
+        if let State::Writing { ttl, .. } = &mut self.state
+            && let Some(write) = self.writes.last_mut()
+            && write.entry.has_expired(now)
+            && let Some(ttl) = ttl.take()
+        {
+            let value = write.entry.value.take();
+            write.entry.value = value.map(|value| value.until(Some(now.saturating_add(ttl))));
+            // The version does not follow the clock, so the write keeps its place among other nodes' writes.
+            write.entry.version = self.ticket.sequence().next_version(0, write.entry.version);
+            write.outcome.version = write.entry.version;
+            self.ticket.forget_acks();
+            return true;
+        }
+        false
     }
 
     /// Returns true for a conditional write, and for the rollback of a conditional write.

@@ -6,10 +6,10 @@ use super::{DecodeError, from_key_value};
 use crate::diststore as wire;
 use crate::refusal::StoreError;
 use crate::store::request::{
-    Condition, Executed, PendingWrite, SentTo, Sum, WriteId, WriteIds, WriteOutcome, WriteReply,
-    WriteRequest,
+    Condition, Executed, Lifetime, PendingWrite, SentTo, Sum, WriteId, WriteIds, WriteOutcome,
+    WriteReply, WriteRequest,
 };
-use crate::store::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED, in_millis};
+use crate::store::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED};
 use crate::store::versions::Value;
 use crate::sys::Instant;
 
@@ -67,7 +67,7 @@ pub fn to_requests(
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
         let value = write.value.map(|value| Value::of(&key, &value));
         Ok(WriteRequest {
-            expires: ttl.and_then(in_millis),
+            expires: ttl.map(Lifetime::For),
             expires_at: None,
             value,
             update: None,

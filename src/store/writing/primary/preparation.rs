@@ -124,6 +124,7 @@ impl Primary {
         let mut existed = current.is_some();
         let ranks_low = !existed && self.only_confirms_absence(first);
 
+        let mut own_ttl = None;
         let mut next_write = |request: &WriteRequest, sums: Vec<Sum>| {
             version = if ranks_low {
                 just_above(version)
@@ -137,6 +138,7 @@ impl Primary {
             };
             let value = self.new_value(request, current, &sums);
             existed = value.is_some();
+            own_ttl = request.own_ttl(current.is_some());
             PendingWrite {
                 id: Some(sums.last().map_or(request.id, |sum| sum.id)),
                 sequence: ticket.sequence().begin(),
@@ -156,7 +158,7 @@ impl Primary {
             // Only the first increment can create the key, so its time to live applies.
             smallvec![next_write(first, sums)]
         };
-        KeyWrites::start(locked.key, ticket, before, writes)
+        KeyWrites::start(locked.key, ticket, before, writes).with_ttl(own_ttl)
     }
 
     /// Returns true if the tombstone that `request` leaves in a key without a value must rank just above the key's
