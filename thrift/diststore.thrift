@@ -141,6 +141,8 @@ struct Update {
     3: optional i64 amount,
     /** Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it. */
     4: optional i64 expires_at,
+    /** Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it. */
+    5: optional bool if_no_entry,
 }
 
 /** The result of one write. Check `refused` first, then `differs`. */

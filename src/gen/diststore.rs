@@ -724,6 +724,8 @@ pub struct Update {
   pub amount: Option<i64>,
   /// Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it.
   pub expires_at: Option<i64>,
+  /// Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it.
+  pub if_no_entry: Option<bool>,
 }
 
 impl Update {
@@ -733,6 +735,7 @@ impl Update {
       request: request.into(),
       amount: amount.into(),
       expires_at: None,
+      if_no_entry: None,
     }
   }
 }
@@ -744,6 +747,7 @@ impl TSerializable for Update {
     let mut f_2: Option<Write> = None;
     let mut f_3: Option<i64> = None;
     let mut f_4: Option<i64> = None;
+    let mut f_5: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -767,6 +771,10 @@ impl TSerializable for Update {
           let val = i_prot.read_i64()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = i_prot.read_bool()?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -779,6 +787,7 @@ impl TSerializable for Update {
       request: f_2,
       amount: f_3,
       expires_at: f_4,
+      if_no_entry: f_5,
     };
     Ok(ret)
   }
@@ -805,6 +814,11 @@ impl TSerializable for Update {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.if_no_entry {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -817,6 +831,7 @@ impl Default for Update {
       request: None,
       amount: Some(0),
       expires_at: Some(0),
+      if_no_entry: Some(false),
     }
   }
 }

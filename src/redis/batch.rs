@@ -110,6 +110,7 @@ fn change(key: &[u8], value: Option<&[u8]>, terms: Terms, expiry: Expiry) -> Cha
         value: value.map(|value| Value::of(key, value)),
         terms,
         expires_at: None,
+        if_no_entry: false,
     };
     match expiry {
         Expiry::Keep | Expiry::Never => (),
@@ -307,8 +308,12 @@ impl Batch<'_> {
         entry: Option<Entry>,
         now: i64,
     ) -> Option<(Change, Vec<Reply>)> {
+        // To most operations one tombstone is like another, and like no entry. But a transaction must notice if
+        // its watched key has been created and deleted again.
+        let first = &self.operations[lane.waiting()[0]].1;
+        let is_watched = matches!(first, Operation::Transaction(_, Some(_)));
         let version = match &entry {
-            Some(entry) if !entry.is_tombstone() => entry.version,
+            Some(entry) if is_watched || !entry.is_tombstone() => entry.version,
             _ => 0,
         };
         let mut state = State::new(entry, now, self.store.max_value());
@@ -337,7 +342,8 @@ impl Batch<'_> {
             // An expiry that the value keeps is written as a date. If the value has expired since the read, the
             // new value is then expired too, and the operation counts as having happened at the read.
             let terms = Terms::write(Some(version));
-            let write = change(lane.key, state.value.as_deref(), terms, state.expiry);
+            let mut write = change(lane.key, state.value.as_deref(), terms, state.expiry);
+            write.if_no_entry = is_watched && version == 0;
             return Some((write, replies));
         }
         None

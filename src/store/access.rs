@@ -7,7 +7,7 @@ use super::limits::MAX_VALUE;
 use super::placement::Key;
 use super::reading::network_scan::NetworkScan;
 use super::rebalance::ReadRoute;
-use super::request::{Lifetime, Terms, WriteRequest};
+use super::request::{Condition, Lifetime, Terms, WriteRequest};
 use super::store::Store;
 use super::table::STRIPES;
 use super::types::{call_deadline, in_millis};
@@ -31,6 +31,8 @@ pub(crate) struct Change {
     pub terms: Terms,
     /// The date at which the value expires. The key gets exactly this date, however long the write takes.
     pub expires_at: Option<i64>,
+    /// True if the key must have no entry, not even a tombstone. This replaces the condition in `terms`.
+    pub if_no_entry: bool,
 }
 
 /// What a node can tell about a key without waiting.
@@ -202,6 +204,9 @@ impl Store {
         let mut request = request.with(change.terms);
         // A write that was rolled back has had no effect, and its condition is checked again.
         request.may_restart = true;
+        if change.if_no_entry {
+            request.condition = Some(Condition::NoEntry);
+        }
         if let Some(date) = change.expires_at {
             let node = &self.view.node;
             let time = date.saturating_sub(node.date_of(0));

@@ -288,7 +288,7 @@ impl WriteRequest {
         match self.condition {
             // This is how an expired value is deleted, which must keep working when a legacy node joins.
             Some(Condition::Version(0)) if self.value.is_none() => None,
-            Some(Condition::Version(_)) => Some(NO_VERSIONS),
+            Some(Condition::Version(_) | Condition::NoEntry) => Some(NO_VERSIONS),
             Some(Condition::Unchanged(_)) | None => None,
         }
     }
@@ -300,6 +300,9 @@ pub enum Condition {
     /// The key must have this version. Version 0 means that the key must have no value, which is also true of
     /// a deleted key. Clients use this condition.
     Version(i64),
+    /// The key must have no entry, not even a tombstone. It has then not been created and deleted again since it
+    /// was found without an entry. An older primary checks only that the key has no value.
+    NoEntry,
     /// The key must not have been written since it had this version. A node uses this condition when it copies
     /// a value from a legacy node.
     Unchanged(i64),
@@ -318,6 +321,7 @@ impl Condition {
         let has_expired = held.is_some_and(|entry| entry.has_expired(unix_millis));
         let is_met = match self {
             Condition::Version(0) => !existed || has_expired,
+            Condition::NoEntry => held.is_none(),
             Condition::Version(wanted) | Condition::Unchanged(wanted) => wanted == version,
         };
         if is_met {

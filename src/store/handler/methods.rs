@@ -9,7 +9,7 @@ use super::monitoring::node_stats;
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::Pull;
-use crate::store::request::{WriteReply, WriteRequest};
+use crate::store::request::{Condition, WriteReply, WriteRequest};
 use crate::store::storage::key_log::Place;
 use crate::store::types::{call_deadline, ttl_of};
 use crate::store::wire::{
@@ -32,13 +32,19 @@ impl StoreHandler {
 
     /// Decodes incoming updates in the same way.
     fn update_requests(&self, updates: Vec<wire::Update>) -> thrift::Result<Vec<WriteRequest>> {
-        let expiries: Vec<_> = updates.iter().map(|update| update.expires_at).collect();
+        let exact = |update: &wire::Update| (update.expires_at, update.if_no_entry);
+        let exact: Vec<_> = updates.iter().map(exact).collect();
         let decoded: Result<(Vec<_>, Vec<_>), _> = updates.into_iter().map(from_update).collect();
         let (writes, updates) = decoded.map_err(invalid)?;
         let mut requests = self.requests(writes)?;
-        for ((request, update), expires_at) in requests.iter_mut().zip(updates).zip(expiries) {
+        for ((request, update), (expires_at, if_no_entry)) in
+            requests.iter_mut().zip(updates).zip(exact)
+        {
             request.update = update;
             request.expires_at = expires_at.filter(|time| *time > 0);
+            if if_no_entry == Some(true) && request.condition == Some(Condition::Version(0)) {
+                request.condition = Some(Condition::NoEntry);
+            }
         }
         Ok(requests)
     }

@@ -2,15 +2,19 @@
 
 use super::DecodeError;
 use crate::diststore::{self as wire, UpdateKind};
-use crate::store::request::WriteRequest;
+use crate::store::request::{Condition, WriteRequest};
 use crate::store::updates::Update;
 
 /// Returns true if the requests must be sent as updates. As plain writes, they would overwrite or delete values,
-/// or lose their exact expiry.
+/// or lose their exact expiry or condition.
 pub fn has_updates(requests: &[WriteRequest]) -> bool {
-    requests
-        .iter()
-        .any(|request| request.update.is_some() || request.expires_at.is_some())
+    requests.iter().any(|request| {
+        request.update.is_some() || request.expires_at.is_some() || wants_no_entry(request)
+    })
+}
+
+fn wants_no_entry(request: &WriteRequest) -> bool {
+    request.condition == Some(Condition::NoEntry)
 }
 
 /// Wraps the encoded `writes` of `requests` in updates.
@@ -24,6 +28,7 @@ pub fn to_updates(requests: &[WriteRequest], writes: Vec<wire::Write>) -> Vec<wi
         };
         wire::Update {
             expires_at: request.expires_at,
+            if_no_entry: wants_no_entry(request).then_some(true),
             ..wire::Update::new(kind, write, request.amount())
         }
     };

@@ -99,6 +99,7 @@ pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> 
         started: Some(started),
         if_version: match request.condition {
             Some(Condition::Version(version)) => Some(version),
+            Some(Condition::NoEntry) => Some(0),
             Some(Condition::Unchanged(_)) | None => None,
         },
         ttl: request.ttl(),

@@ -9,6 +9,7 @@
 //! had no effect and has no condition to check again, so it is restarted under a new id.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -29,10 +30,11 @@ use crate::store::limits::{MAX_VALUE, StoreLimits};
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::placement::{Key, NodeId};
 use crate::store::request::{
-    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+    Condition, Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
 use crate::store::types::{CALL_TIMEOUT, Mutation};
 use crate::store::versions::Value;
+use crate::store::wire::has_updates;
 use crate::sys::{Instant, Mutex, thread};
 
 /// The result of a write, as its caller receives it.
@@ -256,9 +258,15 @@ impl Writer {
                 continue;
             }
             let mut attempt = request.attempt(SentTo::Primary(primary.clone()));
-            // An exact expiry travels in an update. An older primary gets only the time to live.
-            if attempt.expires_at.is_some() && !routing.supports(primary, Feature::Updates) {
+            // An exact expiry or condition travels in an update. An older primary gets the nearest thing that a
+            // plain write can say.
+            if has_updates(slice::from_ref(&attempt))
+                && !routing.supports(primary, Feature::Updates)
+            {
                 attempt.expires_at = None;
+                if attempt.condition == Some(Condition::NoEntry) {
+                    attempt.condition = Some(Condition::Version(0));
+                }
             }
             let writer = self.clone();
             let on_reply: OnReply<WriteReply> = Box::new(move |reply| {

@@ -253,6 +253,7 @@ class Update(TBase):
      - request
      - amount: The number that an INCREMENT adds, which may be negative.
      - expires_at: Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it.
+     - if_no_entry: Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it.
 
     """
 
@@ -261,14 +262,16 @@ class Update(TBase):
         'request',
         'amount',
         'expires_at',
+        'if_no_entry',
     )
 
 
-    def __init__(self, kind=None, request=None, amount=None, expires_at=None,):
+    def __init__(self, kind=None, request=None, amount=None, expires_at=None, if_no_entry=None,):
         self.kind = kind
         self.request = request
         self.amount = amount
         self.expires_at = expires_at
+        self.if_no_entry = if_no_entry
 
 
 class WriteResult(TBase):
@@ -1507,6 +1510,7 @@ Update.thrift_spec = (
     (2, TType.STRUCT, 'request', [Write, None], None, ),  # 2
     (3, TType.I64, 'amount', None, None, ),  # 3
     (4, TType.I64, 'expires_at', None, None, ),  # 4
+    (5, TType.BOOL, 'if_no_entry', None, None, ),  # 5
 )
 all_structs.append(WriteResult)
 WriteResult.thrift_spec = (
