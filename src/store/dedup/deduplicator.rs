@@ -18,8 +18,9 @@
 //! | `Done` with a result | The write is committed, or its condition was not met. | It returns the result. |
 //! | `Done` with the default result | The member does not know the write. | It executes the write. |
 //!
-//! If the members give different replies, the reply in the highest row counts. A member that does not reply
-//! counts as `Unfinished`. A write is therefore executed only if every member says that it does not know it.
+//! If the members give different replies, the reply in the highest row counts. A member whose reply is
+//! missing or incomplete counts as `Unfinished`. A write is therefore executed only if every member says that it
+//! does not know the write.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -265,11 +266,11 @@ impl Deduplicator {
             }
             reply.ok()
         });
-        for reply in replies {
-            let Some(results) = reply else {
-                // The peer that did not reply may have executed any of these writes, so none may be executed.
-                return ids.map(|id| (id, WriteReply::Unfinished)).collect();
-            };
+        let Some(replies) = complete_replies(replies, peers.len(), asked.len()) else {
+            // A peer that has not answered may have executed any of these writes, so none may be executed.
+            return ids.map(|id| (id, WriteReply::Unfinished)).collect();
+        };
+        for results in replies {
             for (id, result) in ids.clone().zip(results) {
                 let reply = self.without_number(id, WriteReply::from(result));
                 // A peer sends the default result for a write that it does not know.
@@ -369,6 +370,18 @@ impl Deduplicator {
     }
 }
 
+/// Returns the replies if each of the `peers` has answered for each of the `writes`. A reply is None if its call
+/// has failed, and is missing if its thread has panicked.
+fn complete_replies<T>(
+    replies: Vec<Option<Vec<T>>>,
+    peers: usize,
+    writes: usize,
+) -> Option<Vec<Vec<T>>> {
+    let mut replies: Vec<Vec<T>> = replies.into_iter().flatten().collect();
+    replies.retain(|results| results.len() == writes);
+    (replies.len() == peers).then_some(replies)
+}
+
 /// Returns the precedence of a peer's reply. When peers disagree about a write, the highest rank wins.
 fn rank(reply: &WriteReply) -> u8 {
     match reply {
@@ -385,5 +398,19 @@ fn reply_of(outcome: WriteOutcome) -> WriteReply {
         WriteReply::Refused(RefusalKind::Aborted.because(reason))
     } else {
         WriteReply::Done(outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_call_a_short_reply_or_a_lost_worker_is_no_answer() {
+        let full = || Some(vec![1, 2]);
+        assert!(complete_replies(vec![full(), full()], 2, 2).is_some());
+        assert!(complete_replies(vec![full(), None], 2, 2).is_none());
+        assert!(complete_replies(vec![full(), Some(vec![1])], 2, 2).is_none());
+        assert!(complete_replies(vec![full()], 2, 2).is_none());
     }
 }
