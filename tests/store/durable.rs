@@ -295,3 +295,41 @@ fn a_rolling_restart_fails_no_call_and_copies_nothing_twice() {
         assert!(value(&stores.client(2), &format!("more {key}")).is_some());
     }
 }
+
+#[test]
+fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
+    let mut stores = Durable::start(5);
+    let keys: Vec<String> = (0..100).map(|nth| format!("count{nth}")).collect();
+    let client = stores.client(0);
+    for key in &keys {
+        client.put(key.as_bytes(), b"1000").unwrap();
+    }
+    let crash = |stores: &mut Durable| {
+        kill_at_once(stores.nodes[2..].iter_mut().flatten());
+        stores.nodes[2..].fill_with(|| None);
+        stores.settle();
+    };
+
+    crash(&mut stores);
+    let increment = |key: &String| client.increment(key.as_bytes(), 1, None).ok();
+    let results: Vec<Option<i64>> = keys.iter().map(increment).collect();
+    assert!(results.contains(&None));
+    let first = stores.node(0).at().to_owned();
+    let status = String::from_utf8(run("storestatus", &["-h", &first]).stdout).unwrap();
+    assert!(status.contains("3 of 5 members out of reach"), "{status}");
+    (2..5).for_each(|index| stores.spawn(index, &[]));
+    stores.settle();
+    for (key, result) in keys.iter().zip(results) {
+        assert!(matches!(result, None | Some(1001)), "{key}: {result:?}");
+        let value = client.get(key.as_bytes()).unwrap().unwrap();
+        assert_eq!(value, result.unwrap_or(1000).to_string().as_bytes());
+    }
+
+    crash(&mut stores);
+    assert!(client.get(b"missing").is_err());
+    let gone = format!("127.0.0.1:{}", stores.ports[2]);
+    let declared = run("storestatus", &["-h", &first, "--declare-gone", &gone]);
+    let status = String::from_utf8(declared.stdout).unwrap();
+    assert!(status.ends_with("settled, but 2 of 3 copies\n"), "{status}");
+    assert_eq!(client.get(b"missing").unwrap(), None);
+}
