@@ -7,6 +7,9 @@
 //! * A value with a time to live goes once, and neither early nor late.
 //! * A version names one value.
 //! * A watch yields only what a read could have returned since it yielded the previous state of the key.
+//!
+//! The promises also hold across a network partition in which clients call only one side. Whatever the nodes of
+//! the other side do by themselves must therefore leave no trace once the partition has healed.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
@@ -32,6 +35,7 @@ pub struct Judge(Mutex<Records>);
 struct Records {
     keys: BTreeMap<String, KeyRecords>,
     last_value: u64,
+    expects_partitions: bool,
 }
 
 #[derive(Default)]
@@ -82,6 +86,12 @@ impl Judge {
         let mut records = self.records();
         records.last_value += 1;
         records.last_value
+    }
+
+    /// Allows what the guide allows in a partition: a deletion also removes a value that only the other side
+    /// holds, although it reports that it found none.
+    pub fn expect_partitions(&self) {
+        self.records().expects_partitions = true;
     }
 
     pub fn keys(&self) -> Vec<String> {
@@ -260,7 +270,7 @@ impl Judge {
     pub fn delete(&self, client: &StoreClient, key: &str) -> Result<bool, Error> {
         let (start, result) = (now(), client.delete(key.as_bytes()));
         let done = |existed: &bool| {
-            Some(if *existed {
+            Some(if *existed || self.records().expects_partitions {
                 Kind::Delete
             } else {
                 Kind::Read(None)

@@ -117,7 +117,12 @@ impl Workload {
 
     /// New clients call the nodes that run now.
     pub fn learn_nodes(&self, cluster: &Cluster) {
-        *self.0.nodes.lock().unwrap() = cluster.running();
+        self.use_nodes(&cluster.running());
+    }
+
+    /// New clients call only these nodes.
+    pub fn use_nodes(&self, nodes: &[Host]) {
+        *self.0.nodes.lock().unwrap() = nodes.to_vec();
     }
 
     /// Starts further clients, which make some calls in quick succession.

@@ -1,6 +1,5 @@
 //! Keys move while something else happens.
 
-use thrifty_p2p::client::Conditional;
 use thrifty_p2p::diststore::Phase;
 
 use crate::cluster::{Cluster, client, location, stats};
@@ -309,13 +308,10 @@ fn a_key_that_has_returned_with_a_disk_is_deleted_before_it_has_moved() {
         scene.spoil(&[owner], &[other], NO_PULLS);
         scene.start(owner);
         sleep(ms(3_000));
-        // A condition shows no more than a read.
+        // Neither a condition nor a read can tell yet what the key holds.
         let (client, key) = (client(owner), scene.key.as_bytes());
-        let told = client.put_if(key, b"", 1).unwrap();
-        assert_eq!(
-            told,
-            Conditional::Differs(client.read(key).unwrap().version)
-        );
+        assert!(client.put_if(key, b"", 1).is_err());
+        assert!(client.read(key).is_err());
         scene.delete(owner);
         scene.finish();
     });

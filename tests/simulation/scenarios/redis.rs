@@ -7,10 +7,10 @@ use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use self::resp::Resp;
-use crate::cluster::Cluster;
-use crate::kernel::{Host, address_of, ms, sleep, up_to};
-use crate::run::simulate;
-use crate::scene::owners;
+use crate::cluster::{Cluster, client};
+use crate::kernel::{Host, Link, address_of, ms, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{next_call, owners};
 
 const OPTIONS: &str = "--redis 0.0.0.0:6379 --redis-unprotected";
 
@@ -59,5 +59,114 @@ fn a_redis_client_gets_back_the_exact_expiry_of_a_forwarded_write() {
             client.call("APPEND k v");
         }
         assert_eq!(client.call("PEXPIRETIME k"), ":9000000000123");
+    });
+}
+
+/// Runs `call` at a node while the primary or another replica of the key `k` pauses. The seed chooses which, the
+/// `--on-split` mode, and whether the pause is long enough for a failover.
+fn while_a_replica_pauses(seed: u64, call: impl Fn(Host) + Sync) {
+    let mode = ["continue", "stop"][seed as usize % 2];
+    let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
+    let [primary, other, asked] = owners("k");
+    let paused = [primary, other][seed as usize / 2 % 2];
+    cluster.stop(paused);
+    parallel_map(&[paused, asked], 2, |host| {
+        if *host == asked {
+            return call(asked);
+        }
+        sleep(ms([1_500, 8_000][seed as usize / 4 % 2]));
+        cluster.resume(paused);
+    });
+}
+
+/// Checks that the key `k` has this value, and most of one second to live.
+fn assert_fresh(host: Host, value: &str) {
+    let replies = Resp::new(&connect(host)).pipeline(&["GET k", "PTTL k"]);
+    let left: i64 = replies[1][1..].parse().unwrap();
+    assert!((900..=1_000).contains(&left), "{replies:?}");
+    assert_eq!(replies[0], format!("\"{value}"));
+}
+
+#[test]
+fn a_counter_that_a_delayed_transaction_creates_has_its_time_to_live() {
+    simulate_seeds(8, |seed| {
+        while_a_replica_pauses(seed, |host| {
+            let commands = ["MULTI", "SET k 0 EX 1 NX", "INCR k", "EXEC"];
+            let replies = Resp::new(&connect(host)).pipeline(&commands);
+            assert_eq!(replies[3], "[+OK, :1]");
+            assert_fresh(host, "1");
+        });
+    });
+}
+
+#[test]
+fn a_counter_that_a_delayed_pipeline_creates_has_its_time_to_live() {
+    simulate_seeds(8, |seed| {
+        while_a_replica_pauses(seed, |host| {
+            let replies = Resp::new(&connect(host)).pipeline(&["SET k 0 EX 1 NX", "INCR k"]);
+            assert_eq!(replies, ["+OK", ":1"]);
+            assert_fresh(host, "1");
+        });
+    });
+}
+
+#[test]
+fn a_pipeline_that_sets_an_expiry_and_increments_never_leaves_a_lasting_counter() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, OPTIONS);
+        let [primary, _, asked] = owners("k");
+        client(asked).put(b"other", b"").unwrap();
+        cluster.spoil(&[asked], &[primary], Link::Delays(ms(40)));
+        let stream = connect(asked);
+        let mut redis = Resp::new(&stream);
+        // The counter expires at every point between the steps of a pipeline.
+        for _ in 0..50 {
+            redis.pipeline(&["SET k 0 PX 300 NX", "INCR k"]);
+            assert_ne!(redis.call("PTTL k"), ":-1");
+            sleep(up_to(300));
+        }
+    });
+}
+
+#[test]
+fn a_delayed_write_has_not_expired_when_it_is_acknowledged() {
+    simulate_seeds(24, |seed| {
+        while_a_replica_pauses(seed, |host| {
+            let (client, ttl) = (client(host), ms(1_000));
+            match seed / 8 {
+                0 => assert_eq!(Resp::new(&connect(host)).call("SET k 1 EX 1"), "+OK"),
+                1 => _ = client.put_expiring(b"k", b"1", ttl, None).unwrap(),
+                _ => assert_eq!(client.increment(b"k", 1, Some(ttl)).unwrap(), 1),
+            }
+            assert_fresh(host, "1");
+        });
+    });
+}
+
+#[test]
+fn exec_notices_that_a_watched_missing_key_was_created_and_deleted_while_it_ran() {
+    simulate_seeds(4, |seed| {
+        let mode = ["continue", "stop"][seed as usize % 2];
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
+        let [primary, _, asked] = owners("k");
+        if seed / 2 == 1 {
+            client(primary).delete(b"k").unwrap();
+        }
+        let stream = connect(asked);
+        let mut redis = Resp::new(&stream);
+        assert_eq!(redis.pipeline(&["WATCH k", "MULTI", "SET k 1"])[0], "+OK");
+        cluster.spoil(&[asked], &[primary], Link::Delays(ms(100)));
+        parallel_map(&[primary, asked], 2, |host| {
+            if *host == asked {
+                return assert_eq!(Resp::new(&stream).call("EXEC"), "*-1");
+            }
+            // Both writes come after the read of EXEC has arrived, and before its write does.
+            next_call("fetch_as_owner");
+            sleep(ms(110));
+            let other = connect(primary);
+            let mut other = Resp::new(&other);
+            other.call("SET k 2");
+            other.call("DEL k");
+        });
     });
 }

@@ -154,11 +154,14 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
 #[test]
 fn a_plain_put_skips_a_write_only_if_it_is_undone() {
     simulate_seeds(2, |seed| {
-        let (scene, hosts @ [_, next, _, last]) = Scene::of("--data");
+        let (scene, hosts @ [dies, next, _, last]) = Scene::of("--data");
         let is_undone = seed % 2 == 1;
         let (writer, _) = orphan(&scene, hosts);
         scene.set_disk(last, [Health::Good, Health::Full][usize::from(is_undone)]);
         sleep(ms(3_000));
+        // No write is rolled back while the dead primary could be serving another side of a partition.
+        scene.declare_gone(dies);
+        sleep(ms(1_000));
         assert_eq!(scene.put(next), !is_undone);
         scene.set_disk(last, Health::Good);
         scene.heal();

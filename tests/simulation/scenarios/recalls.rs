@@ -1,0 +1,132 @@
+//! A node is out of service, and the members that have the writes which it missed leave or crash.
+
+use thrifty_p2p::diststore::Phase;
+
+use crate::cluster::{Cluster, client, location, stats};
+use crate::defect::Defect;
+use crate::kernel::{Firewall, Host, NetworkFault, any, eventually, ms, sleep, up_to};
+use crate::run::simulate_seeds;
+use crate::story::has_logged;
+
+const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
+const OUT: Host = 3;
+
+/// Returns a cluster of three in which the node `OUT` is out of service, and has missed a write and a deletion.
+fn with_outdated_node(options: &str) -> Cluster {
+    let cluster = Cluster::of(3, options);
+    for key in ["kept", "changed", "deleted"] {
+        client(1).put(key.as_bytes(), b"old").unwrap();
+    }
+    Defect::Network(NetworkFault::ClosedPort(Firewall::Drops)).inflict(&cluster, OUT);
+    let is_out = eventually(ms(30_000), || {
+        _ = client(1).put(b"load", b"");
+        has_logged(OUT, "this node is out of service")
+    });
+    assert!(is_out);
+    client(1).put(b"changed", b"new").unwrap();
+    client(1).delete(b"deleted").unwrap();
+    sleep(ms(5_000));
+    cluster
+}
+
+fn values_at(host: Host) -> [Option<String>; 3] {
+    let get = |key: &str| client(host).get(key.as_bytes()).unwrap();
+    ["kept", "changed", "deleted"].map(|key| get(key).map(|it| String::from_utf8(it).unwrap()))
+}
+
+fn assert_current(host: Host) {
+    let current = [Some("old".into()), Some("new".into()), None];
+    assert_eq!(values_at(host), current);
+}
+
+/// Checks for a while that no running node serves a read or calls itself settled.
+fn assert_nobody_serves(cluster: &Cluster) {
+    for _ in 0..2 {
+        for host in cluster.running() {
+            assert!(client(host).get(b"changed").is_err(), ".{host} serves");
+            assert_ne!(stats(host).unwrap().phase, Some(Phase::SETTLED));
+        }
+    }
+}
+
+#[test]
+fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
+    simulate_seeds(8, |seed| {
+        let disk = ["", "--data"][seed as usize / 4];
+        let mut cluster = with_outdated_node(&format!("{} {disk}", MODES[seed as usize % 2]));
+        Defect::repair(&cluster, OUT);
+        if seed / 2 % 2 == 0 {
+            cluster.leave(1);
+        } else {
+            cluster.interrupt(1);
+            sleep(up_to(any(&[1, 100])));
+        }
+        cluster.leave(2);
+        assert_eq!(cluster.wait_for_end(1), 0);
+        cluster.settle();
+        assert_current(OUT);
+        cluster.start(1);
+        cluster.start(2);
+        cluster.settle();
+        assert_current(1);
+    });
+}
+
+#[test]
+fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
+    simulate_seeds(2, |seed| {
+        let cluster = with_outdated_node(MODES[seed as usize % 2]);
+        cluster.leave(1);
+        Defect::Network(NetworkFault::LostAddress).inflict(&cluster, OUT);
+        cluster.interrupt(2);
+        assert_eq!(cluster.wait_for_end(2), 4);
+    });
+}
+
+#[test]
+fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides() {
+    simulate_seeds(8, |seed| {
+        let mut cluster = with_outdated_node(MODES[seed as usize % 2]);
+        cluster.kill(1);
+        cluster.kill(2);
+        // While the node is still faulty, the empty nodes meet each other before it returns.
+        let is_repaired_first = seed / 2 % 2 == 0;
+        if is_repaired_first {
+            Defect::repair(&cluster, OUT);
+        }
+        cluster.start_with(1, &format!("-h {}", location(OUT)));
+        cluster.start(2);
+        sleep(ms(5_000));
+        Defect::repair(&cluster, OUT);
+        sleep(ms(20_000));
+        assert_nobody_serves(&cluster);
+
+        let keeps_its_keys = seed / 4 == 0;
+        if !keeps_its_keys {
+            cluster.kill(OUT);
+            cluster.start(OUT);
+        }
+        if keeps_its_keys || cluster.stops_on_split() {
+            cluster.declare_gone(1);
+            cluster.declare_gone(2);
+        }
+        cluster.settle();
+        let expected = keeps_its_keys.then(|| "old".to_owned());
+        assert_eq!(values_at(1), [(); 3].map(|()| expected.clone()));
+    });
+}
+
+#[test]
+fn a_node_that_has_missed_writes_gets_them_from_members_that_restart_from_disk() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]));
+        cluster.kill(1);
+        cluster.kill(2);
+        Defect::repair(&cluster, OUT);
+        cluster.start(1);
+        sleep(ms([0, 10_000][seed as usize / 2]));
+        cluster.start(2);
+        cluster.settle();
+        assert_current(OUT);
+    });
+}
