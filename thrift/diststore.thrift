@@ -104,8 +104,8 @@ struct Write {
     /** Write only if the key has this version. 0 means only if the key has no value. */
     7: optional i64 if_version,
     /**
-     * The value expires after this many milliseconds. 0 means never. An expiry is refused while the
-     * cluster has legacy nodes.
+     * The value expires this many milliseconds after it is written. 0 means never. An expiry is refused
+     * while the cluster has legacy nodes.
      */
     8: optional i64 ttl,
 }

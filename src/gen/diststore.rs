@@ -557,8 +557,8 @@ pub struct Write {
   pub started: Option<i64>,
   /// Write only if the key has this version. 0 means only if the key has no value.
   pub if_version: Option<i64>,
-  /// The value expires after this many milliseconds. 0 means never. An expiry is refused while the
-  /// cluster has legacy nodes.
+  /// The value expires this many milliseconds after it is written. 0 means never. An expiry is refused
+  /// while the cluster has legacy nodes.
   pub ttl: Option<i64>,
 }
 

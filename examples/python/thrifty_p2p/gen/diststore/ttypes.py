@@ -214,8 +214,8 @@ class Write(TBase):
      - started: A time at or before the start of the first attempt, on the same clock. Without it, a write with
     an id is slower after a membership change, because the node asks all members about the id.
      - if_version: Write only if the key has this version. 0 means only if the key has no value.
-     - ttl: The value expires after this many milliseconds. 0 means never. An expiry is refused while the
-    cluster has legacy nodes.
+     - ttl: The value expires this many milliseconds after it is written. 0 means never. An expiry is refused
+    while the cluster has legacy nodes.
 
     """
 
