@@ -5,6 +5,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use super::namespace::Namespace;
+use super::skip;
 
 /// What a firewall rejects, and how.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +34,7 @@ impl Reject {
 pub fn exists_or_skip() -> bool {
     let version = Command::new("nft").arg("--version").output();
     if version.is_err() {
-        eprintln!("skipped: there is no nft (Debian: apt-get install nftables)");
+        skip("there is no nft (Debian: apt-get install nftables)");
     }
     version.is_ok()
 }

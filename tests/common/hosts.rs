@@ -23,13 +23,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use super::NodeProcess;
 use super::entered::Entered;
 use super::firewall::{self, Reject};
 use super::links::Link;
 use super::namespace::Namespace;
 use super::stores::settle;
 use super::switch::{Switch, hardware_address, open_port};
+use super::{NodeProcess, skip};
 
 /// The port of every node: each has a host of its own.
 const PORT: &str = "9900";
@@ -77,7 +77,7 @@ impl Hosts {
     /// As [`create`](Hosts::create). If that fails, prints why the test is skipped.
     pub fn create_or_skip(count: usize) -> Option<Hosts> {
         Hosts::create(count)
-            .inspect_err(|e| eprintln!("skipped: no network namespaces can be created: {e}"))
+            .inspect_err(|e| skip(format!("no network namespaces can be created: {e}")))
             .ok()
     }
 

@@ -2,7 +2,8 @@
 
 #![allow(dead_code)] // No test file uses all of it.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::fmt::Display;
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -46,6 +47,19 @@ pub mod untrusted;
 
 /// The timeout for everything that normally takes a moment.
 pub const SOON: Duration = Duration::from_secs(20);
+
+/// Reports that the current test, or a part of it, does not run. `.ci/run` fails unless the line is in
+/// `.ci/skips.txt`.
+pub fn skip(reason: impl Display) {
+    let line = format!("skipped: {}: {reason}\n", test_name());
+    // The test harness would capture `eprintln!`, and hide it because the test passes.
+    io::stderr().write_all(line.as_bytes()).unwrap();
+}
+
+/// Returns the name of the current test, which the test harness has given to its thread.
+fn test_name() -> String {
+    thread::current().name().unwrap_or_default().to_owned()
+}
 
 /// Polls until `condition` holds.
 ///

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::NodeProcess;
+use crate::common::{NodeProcess, skip};
 
 /// What each client does: pings, lists the nodes, writes, reads and deletes any bytes, meets an
 /// unknown key and a refusal, and goes on with the same connection. It prints `done` at the end.
@@ -161,7 +161,7 @@ fn check(script: &str, folder: &Path) {
 fn a_client_of_thriftpy2_writes_reads_deletes_and_is_refused() {
     let python = std::env::var("THRIFTY_PYTHON").unwrap_or_else(|_| "python3".into());
     if !has(&format!("{python} -c 'import thriftpy2'")) {
-        eprintln!("skipped: needs a Python with the package thriftpy2");
+        skip("needs a Python with the package thriftpy2");
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -189,7 +189,7 @@ fn node_modules() -> Option<String> {
     let modules = std::env::var("THRIFTY_NODE").unwrap_or_default() + "/node_modules";
     let tools = format!("thrift --version && NODE_PATH={modules} node -e 'require(\"thrift\")'");
     if !has(&tools) {
-        eprintln!("skipped: needs the Thrift compiler and Node with the package thrift");
+        skip("needs the Thrift compiler and Node with the package thrift");
         return None;
     }
     Some(modules)
@@ -218,7 +218,7 @@ fn a_client_of_cpp_writes_reads_deletes_and_is_refused() {
     long_test!();
     let header = "echo '#include <thrift/TBase.h>' | g++ -fsyntax-only -x c++ -";
     if !has(&format!("thrift --version && {header}")) {
-        eprintln!("skipped: needs the Thrift compiler and its library for C++");
+        skip("needs the Thrift compiler and its library for C++");
         return;
     }
     let folder = tempfile::tempdir().unwrap();

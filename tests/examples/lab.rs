@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::{console, example, network, program};
+use crate::common::{console, example, network, program, skip};
 use tempfile::TempDir;
 
 /// A folder with the state of the lab. Its nodes are ended when it is dropped.
@@ -38,7 +38,7 @@ impl Lab {
             .status
             .success();
         if !has {
-            eprintln!("skipped: {what} cannot be created");
+            skip(format!("{what} cannot be created"));
         }
         has
     }

@@ -7,6 +7,8 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::common::skip;
+
 /// Is the program installed, with what those arguments need?
 fn has(program: &str, arguments: &[&str]) -> bool {
     let mut command = Command::new(program);
@@ -92,7 +94,7 @@ const CHECKS: [Check; 8] = [
 fn stubs_of_every_language_are_generated_and_compile_where_its_tools_are_installed() {
     long_test!();
     if !has("thrift", &["--version"]) {
-        eprintln!("skipped: needs the Thrift compiler");
+        skip("needs the Thrift compiler");
         return;
     }
     for check in &CHECKS {
@@ -100,7 +102,9 @@ fn stubs_of_every_language_are_generated_and_compile_where_its_tools_are_install
         generate(check.language, folder.path());
         if !has(check.tool.0, check.tool.1) {
             let language = check.language;
-            eprintln!("skipped: the stubs for {language} are generated, not compiled: no tools");
+            skip(format!(
+                "the stubs for {language} are generated, not compiled: no tools"
+            ));
             continue;
         }
         let mut shell = Command::new("bash");

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::namespace::Namespace;
-use crate::common::{NodeProcess, SOON, ended, eventually, program};
+use crate::common::{NodeProcess, SOON, ended, eventually, program, skip};
 
 /// The entry point of the container.
 const STORE_NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/packaging/store-node");
@@ -167,7 +167,7 @@ fn nodes_of_the_entry_point_that_start_at_once_form_one_store() {
     });
     let namespace = match namespace {
         Ok(namespace) => namespace,
-        Err(e) => return eprintln!("skipped: no network namespaces can be created: {e}"),
+        Err(e) => return skip(format!("no network namespaces can be created: {e}")),
     };
     let folder = tempfile::tempdir().unwrap();
     let start = |number: u8| {
@@ -210,7 +210,11 @@ fn the_entry_point_listens_for_ipv6_if_it_advertises_an_ipv6_address() {
     });
     let namespace = match namespace {
         Ok(namespace) => namespace,
-        Err(e) => return eprintln!("skipped: no network namespace with IPv6 can be created: {e}"),
+        Err(e) => {
+            return skip(format!(
+                "no network namespace with IPv6 can be created: {e}"
+            ));
+        }
     };
     let directory = tempfile::tempdir().unwrap();
     let mut command = namespace.tool(STORE_NODE);

@@ -11,7 +11,7 @@ use crate::common;
 use crate::common::certificates::{self, Certificates};
 use crate::common::network::{removed, start_network};
 use crate::common::stores::Stores;
-use crate::common::{NodeProcess, SOON, ended, eventually, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, run, skip};
 use tempfile::TempDir;
 use thrifty_p2p::locator::{BaseSyncClient, TBaseSyncClient};
 use thrifty_p2p::rpc::dialer::call;
@@ -152,7 +152,7 @@ fn python() -> Option<(String, TempDir)> {
             .is_ok_and(|output| output.status.success())
     };
     if !has("thrift", &["--version"]) || !has(&python, &["-c", "import thrift.protocol"]) {
-        eprintln!("skipped: needs the Thrift compiler and a Python with the package thrift");
+        skip("needs the Thrift compiler and a Python with the package thrift");
         return None;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -225,6 +225,14 @@ fn package_passes(module: &str) {
         .output();
     let (status, report) = ended(&output.unwrap());
     assert_eq!(status, Some(0), "{report}");
+    assert!(!report.contains("\nRan 0 tests"), "{report}");
+    for line in report.lines() {
+        if let Some((test, reason)) = line.split_once(" ... skipped ")
+            && reason != "'a long test'"
+        {
+            skip(format!("{test}: {reason}"));
+        }
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
 use crate::common::namespace::Namespace;
-use crate::common::{NodeProcess, SOON, eventually, program};
+use crate::common::{NodeProcess, SOON, eventually, program, skip};
 
 /// Starts a program as process 1 of a namespace. Signals to it are for [`signal_first`].
 fn start_first(name: &str, arguments: &[&str]) -> NodeProcess {
@@ -37,7 +37,7 @@ fn has_namespaces() -> bool {
         .status();
     let is_made = made.is_ok_and(|status| status.success());
     if !is_made {
-        eprintln!("skipped: no PID namespace can be created");
+        skip("no PID namespace can be created");
     }
     is_made
 }
@@ -138,7 +138,7 @@ impl Drop for Names {
 fn nodes_and_clients_wait_until_the_name_of_their_peer_resolves() {
     let names = match Names::new() {
         Ok(names) => names,
-        Err(why) => return eprintln!("skipped: no network namespace: {why}"),
+        Err(why) => return skip(format!("no network namespace: {why}")),
     };
     let mut first = names.start("storeserver", &["-p", "9900", "--bootstrap"]);
     first.wait_until_it_serves();

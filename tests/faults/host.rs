@@ -15,7 +15,7 @@ use crate::common::namespace::Namespace;
 use crate::common::network::free_port;
 use crate::common::raw::{connect, reply_to};
 use crate::common::stores::{Stores, stats};
-use crate::common::{NodeProcess, SOON, eventually, program};
+use crate::common::{NodeProcess, SOON, eventually, program, skip};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::ServerStats;
 use thrifty_p2p::location::Location;
@@ -135,7 +135,7 @@ fn with_threads(count: usize) -> Option<Command> {
 #[test]
 fn a_node_without_threads_closes_connections_and_serves_calls_again_later() {
     let Some(mut command) = with_threads(40) else {
-        return eprintln!("skipped: this user cannot run a program as another one");
+        return skip("this user cannot run a program as another one");
     };
     command.args(["--bootstrap", "-p", "0"]);
     let mut node = NodeProcess::spawn_command(command, "storeserver with few threads".into());
@@ -276,7 +276,7 @@ impl Drop for SilentNameServer {
 fn a_slow_name_lookup_delays_the_node_that_joins_and_no_gossip() {
     let host = match SilentNameServer::new() {
         Ok(host) => host,
-        Err(why) => return eprintln!("skipped: no network namespace: {why}"),
+        Err(why) => return skip(format!("no network namespace: {why}")),
     };
     let address = ["--advertise", "127.0.0.1", "-p"];
     let mut first = host.start(&[&address[..], &["9900", "--bootstrap"]].concat());
@@ -327,7 +327,7 @@ fn the_systemd_unit_uses_options_that_exist() {
     }
     let checked = Command::new("systemd-analyze").arg("--version").output();
     if checked.is_err() {
-        return eprintln!("skipped: systemd-analyze is not installed");
+        return skip("systemd-analyze is not installed");
     }
     // It fails if the program is not where the unit says.
     let folder = tempfile::tempdir().unwrap();

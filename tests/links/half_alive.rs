@@ -19,7 +19,7 @@ use crate::common::checker::Workload;
 use crate::common::hosts::Hosts;
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{SETTLE_TIMEOUT, settle};
-use crate::common::{NodeProcess, SetOnDrop, eventually, run};
+use crate::common::{NodeProcess, SetOnDrop, eventually, run, skip};
 
 /// A store under a checked load. The last node is going to be faulty, and the clients call the others.
 struct Trial {
@@ -145,7 +145,7 @@ fn a_node_whose_port_is_closed_is_taken_out_of_service_until_the_port_opens() {
 fn a_node_whose_syncs_take_two_seconds_is_taken_out_of_service() {
     long_test!();
     if Command::new("strace").arg("-V").output().is_err() {
-        return eprintln!("skipped: there is no strace (Debian: apt-get install strace)");
+        return skip("there is no strace (Debian: apt-get install strace)");
     }
     let Some(trial) = Trial::start(5, "stop") else {
         return;

@@ -12,7 +12,7 @@ use crate::common::certificates::{Certificates, with};
 use crate::common::http::{HTTP, get, get_json, http_of, metric, send};
 use crate::common::stores::Stores;
 use crate::common::untrusted::available_connections;
-use crate::common::{NodeProcess, SOON, eventually, run};
+use crate::common::{NodeProcess, SOON, eventually, run, skip};
 use serde_json::Value;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
@@ -279,7 +279,7 @@ fn parse(text: &str) {
         .args(["-c", "import prometheus_client"])
         .output();
     if !has.is_ok_and(|output| output.status.success()) {
-        return eprintln!("skipped: needs a Python with the package prometheus_client");
+        return skip("needs a Python with the package prometheus_client");
     }
     let output = common::pipe(Command::new(python).args(["-c", PARSE]), text.as_bytes());
     let stderr = String::from_utf8_lossy(&output.stderr);

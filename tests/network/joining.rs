@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::Output;
 
 use crate::common::hosts::{Hosts, address};
-use crate::common::{NodeProcess, SOON, ended, eventually, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, run, skip};
 use serde_json::Value;
 
 /// A port that is free, for a node that is started later.
@@ -166,7 +166,7 @@ fn an_address_that_the_host_does_not_have_yet_is_no_usage_error() {
 #[test]
 fn a_node_that_joins_over_ipv6_loopback_advertises_it() {
     if TcpListener::bind("[::1]:0").is_err() {
-        eprintln!("skipped: this host has no IPv6 loopback address");
+        skip("this host has no IPv6 loopback address");
         return;
     }
     let first = NodeProcess::start("location", &["--bootstrap", "--advertise", "::1"]);

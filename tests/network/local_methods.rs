@@ -5,10 +5,10 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::common::NodeProcess;
 use crate::common::certificates::Certificates;
 use crate::common::namespace::Namespace;
 use crate::common::raw::message;
+use crate::common::{NodeProcess, skip};
 
 /// The addresses of the two machines.
 pub const NEAR: &str = "10.98.0.1";
@@ -28,7 +28,7 @@ pub fn two_hosts() -> Option<[Namespace; 2]> {
         Ok(hosts)
     };
     create()
-        .inspect_err(|e| eprintln!("skipped: no network namespaces can be created: {e}"))
+        .inspect_err(|e| skip(format!("no network namespaces can be created: {e}")))
         .ok()
 }
 
@@ -104,7 +104,7 @@ fn another_machine_can_stop_a_node_only_under_tls() {
     assert!(plain.wait().success(), "die() from the same machine");
 
     if Command::new("openssl").arg("version").output().is_err() {
-        eprintln!("skipped: die() from another machine under TLS: openssl is not installed");
+        skip("die() from another machine under TLS: openssl is not installed");
         return;
     }
     let certificates = Certificates::new();

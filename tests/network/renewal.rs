@@ -12,7 +12,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use crate::common::authority::Role;
 use crate::common::certificates::{Certificates, DAY, start_bootstrap, with};
 use crate::common::http::{http_of, metric};
-use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run, skip};
 
 /// Replaces the nodes' certificate, and returns when the new one expires, in seconds since 1970.
 fn renew(certificates: &Certificates, lifetime: Duration) -> u64 {
@@ -71,7 +71,7 @@ fn a_certificate_that_expires_soon_is_reported_until_it_is_renewed() {
             has_warning
         );
         let Some(metrics) = https(&node, &certificates, "/metrics") else {
-            return eprintln!("skipped: openssl is not installed");
+            return skip("openssl is not installed");
         };
         let value = |name| {
             metric(

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::{NodeProcess, SOON, ended, program, run, run_with_input};
+use crate::common::{NodeProcess, SOON, ended, program, run, run_with_input, skip};
 use crate::shell::Shell;
 use clap::{Args, FromArgMatches};
 use thrifty_p2p::cli::ClientOptions;
@@ -383,7 +383,7 @@ fn no_color_turns_the_colors_of_a_terminal_off() {
         Some(String::from_utf8(terminal.output().ok()?.stdout).unwrap())
     };
     let (Some(colored), Some(plain)) = (logged(""), logged("1")) else {
-        eprintln!("skipped: needs `script`, which gives a program a terminal");
+        skip("needs `script`, which gives a program a terminal");
         return;
     };
     assert!(colored.contains("\x1b["), "{colored:?}");

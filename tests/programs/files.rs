@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, program, run, skip};
 use crate::shell::Shell;
 
 /// Keys and values that some format could get wrong, sorted.
@@ -258,7 +258,7 @@ fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
     let shell = Shell::new();
     let probe = "mkdir d; touch outer d/inner; unshare -m mount --bind outer d/inner || echo no";
     if !shell.run(0, probe).0.is_empty() {
-        return println!("skipped: a mount needs root and unshare");
+        return skip("a mount needs root and unshare");
     }
     for folder in ["true", "mount --bind -o ro d d"] {
         shell.write("outer", "a longer dump of yesterday\n");

@@ -1,7 +1,7 @@
 //! Are small mistakes in options and variables forgiven, or named?
 
-use crate::common::NodeProcess;
 use crate::common::namespace::Namespace;
+use crate::common::{NodeProcess, skip};
 use crate::shell::Shell;
 
 #[test]
@@ -64,7 +64,7 @@ fn a_certificate_of_version_1_is_named_as_the_cause() {
 fn the_script_of_a_network_runs_beside_another_one() {
     let host = match Namespace::new("networks") {
         Ok(host) => host,
-        Err(why) => return println!("skipped: {why}"),
+        Err(why) => return skip(why),
     };
     let twice = r#"
         unset THRIFTY_PEER

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::common::http::{HTTP, http_of};
 use crate::common::load::bound;
 use crate::common::stores::Stores;
-use crate::common::{NodeProcess, SOON, network};
+use crate::common::{NodeProcess, SOON, network, skip};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use thrifty_p2p::client::StoreClient;
@@ -42,7 +42,7 @@ impl Browser {
             output.is_ok_and(|output| output.status.success())
         };
         if !runs("chromium", &["--version"]) || !runs(&python, &["-c", "import websocket"]) {
-            eprintln!("skipped: needs Chromium and a Python with the package websocket-client");
+            skip("needs Chromium and a Python with the package websocket-client");
             return None;
         }
         let profile = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::network::{default_ports, is_free};
-use crate::common::{console, example, program};
+use crate::common::{console, example, program, skip};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -54,7 +54,7 @@ fn typed_slowly(command: &str) -> Option<String> {
 fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     let _ports = default_ports();
     if !(9900..9910).all(is_free) {
-        eprintln!("skipped: ports 9900 to 9909 are not all free");
+        skip("ports 9900 to 9909 are not all free");
         return;
     }
     let clone = tempfile::tempdir().unwrap();
@@ -72,7 +72,7 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
 fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
     let client = Command::new("redis-cli").arg("--version").output();
     if client.is_err() || !(6380..6383).all(is_free) {
-        eprintln!("skipped: redis-cli is not installed, or ports 6380 to 6382 are not all free");
+        skip("redis-cli is not installed, or ports 6380 to 6382 are not all free");
         return;
     }
     run_page("README.md", 8, typed);

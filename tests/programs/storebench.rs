@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Output, Stdio};
 
 use crate::common::network::free_port;
-use crate::common::{NodeProcess, SOON, ended, eventually, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, run, skip};
 use serde_json::Value;
 
 /// A short run.
@@ -221,7 +221,7 @@ impl Server {
         command.args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let Ok(process) = command.stderr(Stdio::null()).spawn() else {
-            eprintln!("skipped: there is no {program}");
+            skip(format!("there is no {program}"));
             return None;
         };
         let at = format!("127.0.0.1:{port}");

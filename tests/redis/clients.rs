@@ -5,7 +5,7 @@ use std::env;
 use std::process::Command;
 
 use crate::common::certificates::{Certificates, with};
-use crate::common::{NodeProcess, console, pipe, program};
+use crate::common::{NodeProcess, console, pipe, program, skip};
 use crate::{is_installed, port_of, start};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -68,7 +68,7 @@ fn the_commands_of_the_guide_print_what_it_shows() {
         .into_iter()
         .all(crate::common::network::is_free)
     {
-        return eprintln!("skipped: the ports 6379 and 9900 are not both free");
+        return skip("the ports 6379 and 9900 are not both free");
     }
     let clone = tempfile::tempdir().unwrap();
     let programs = std::path::Path::new(program("storeserver")).parent();

@@ -18,7 +18,7 @@ use std::io;
 use std::net::TcpStream;
 use std::process::Command;
 
-use common::{NodeProcess, SOON};
+use common::{NodeProcess, SOON, skip};
 use resp::Resp;
 
 /// The options of a node whose Redis port the system chooses.
@@ -52,7 +52,7 @@ fn connect(node: &NodeProcess) -> Resp<TcpStream> {
 fn is_installed(what: &str, command: &mut Command) -> bool {
     let works = command.output().is_ok_and(|output| output.status.success());
     if !works {
-        eprintln!("skipped: {what} is not installed");
+        skip(format!("{what} is not installed"));
     }
     works
 }

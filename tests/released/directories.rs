@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use crate::common::namespace::Namespace;
 use crate::common::stores::SETTLE_TIMEOUT;
-use crate::common::{NodeProcess, eventually};
+use crate::common::{NodeProcess, eventually, skip};
 
 /// The data directories that a release left behind.
 struct Release {
@@ -67,7 +67,7 @@ fn open_after(release: &Release, seconds: i64) {
         .output();
     let xz = Command::new("xz").arg("--version").output();
     let (Ok(preload), Ok(_), Ok(host)) = (preload, xz, Namespace::new("released")) else {
-        return println!("skipped: it needs faketime, xz, and root for a network namespace");
+        return skip("it needs faketime, xz, and root for a network namespace");
     };
     let preload = String::from_utf8(preload.stdout).unwrap();
     let ahead = release.stopped_at + seconds - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;

@@ -17,7 +17,9 @@ use thrifty_p2p::refusal::RefusalKind;
 use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, stats};
-use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run, run_with_input};
+use crate::common::{
+    NodeProcess, SOON, ended, eventually, pipe, program, run, run_with_input, skip,
+};
 
 /// A node that returns makes a call for each stripe and source, and yields to the load after each.
 const COPY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -26,7 +28,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(180);
 fn released() -> Option<PathBuf> {
     let folder = std::env::var_os("THRIFTY_RELEASED").filter(|folder| !folder.is_empty());
     if folder.is_none() {
-        println!("skipped: THRIFTY_RELEASED names no folder of released programs");
+        skip("THRIFTY_RELEASED names no folder of released programs");
     }
     folder.map(PathBuf::from)
 }

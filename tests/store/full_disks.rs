@@ -14,7 +14,7 @@ use thrifty_p2p::store::versions::Entry;
 
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{Stores, settle, stats};
-use crate::common::{NodeProcess, SOON, eventually, program, run};
+use crate::common::{NodeProcess, SOON, eventually, program, run, skip};
 
 const MIB: usize = 1 << 20;
 
@@ -50,7 +50,7 @@ impl SmallDisk {
             holder.says("ready") || holder.try_wait().is_some()
         });
         if holder.try_wait().is_some() {
-            println!("skipped: a file system cannot be mounted without root");
+            skip("a file system cannot be mounted without root");
             return None;
         }
         Some(SmallDisk {

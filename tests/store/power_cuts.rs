@@ -29,6 +29,8 @@ use thrifty_p2p::store::table::Table;
 use thrifty_p2p::store::versions::{Entry, Value};
 use trace::Event;
 
+use crate::common::skip;
+
 /// Bytes in memory: few, so that tables are written and merged.
 const MEMTABLE: u64 = 24 * 1024;
 
@@ -258,7 +260,7 @@ fn a_power_cut_loses_nothing_that_was_acknowledged() {
     long_test!();
     let directory = tempfile::tempdir().unwrap();
     let Some(events) = record(directory.path(), true) else {
-        return println!("skipped: strace is not installed");
+        return skip("strace is not installed");
     };
     let syncs = events
         .iter()
@@ -274,7 +276,7 @@ fn without_the_sync_a_power_cut_loses_acknowledged_entries() {
     long_test!();
     let directory = tempfile::tempdir().unwrap();
     let Some(events) = record(directory.path(), false) else {
-        return println!("skipped: strace is not installed");
+        return skip("strace is not installed");
     };
     let (losses, first) = cut(directory.path(), &events, 40);
     assert!(losses > 10, "{losses} of 40 cuts; {first:?}");

@@ -85,7 +85,7 @@ class LockTest(Case):
             pass
         self.assertEqual(["--on-split stop" in line for line in logged.output], [True])
 
-    @unittest.skipUnless(IS_LONG, "it waits for a lock to expire")
+    @unittest.skipUnless(IS_LONG, "a long test")
     def test_a_lock_renews_itself_and_is_lost_in_time_when_its_node_hangs(self) -> None:
         lock = self.start().lock("l", ttl=4)
         self.assertFalse(lock.wait_until_lost(5))
