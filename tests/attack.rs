@@ -16,6 +16,7 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use common::isolation::isolated_test;
 use common::raw::{connect, message};
 use common::stores::{Stores, stats};
 use common::untrusted::{Attack, available_connections};
@@ -66,8 +67,8 @@ impl Plan {
     }
 }
 
-/// Calls that are sent corrupted. None of them ends a node or names another node, because such
-/// a node might exist.
+/// Calls that are sent corrupted. None of them ends a node or changes its members, because the
+/// cluster must serve throughout the attack. The fuzzer sends those calls.
 fn calls() -> Vec<Vec<u8>> {
     let harmful = ["die", "join", "add", "remove"];
     let bytes = |hex: &str| {
@@ -124,6 +125,7 @@ fn sum(stores: &Stores, counter: impl Fn(&ServerStats) -> Option<i64>) -> i64 {
 
 #[test]
 fn an_attack_of_every_kind_shuts_no_client_out() {
+    isolated_test!();
     let plan = Plan::chosen();
     let options: Vec<&str> = plan.options.iter().map(String::as_str).collect();
     let stores = Stores::start(NODES, &options);

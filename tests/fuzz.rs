@@ -2,11 +2,13 @@
 //!
 //! `FUZZ_INPUTS=10000000 cargo test --release --test fuzz` is the long run. `FUZZ_SEED=n` makes
 //! other inputs. `FUZZ_INPUTS` is the number of mutated inputs; the largest messages are sent in
-//! every run.
+//! every run. Each test that sends inputs runs in a network namespace that has only loopback.
 
 #[macro_use]
 #[path = "common/long.rs"]
 mod long;
+
+mod common;
 mod fuzzing;
 
 use std::fs;
@@ -14,6 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use common::isolation::isolated_test;
 use fuzzing::campaign::campaign;
 use fuzzing::corpus::{corpus, path, to_hex};
 use fuzzing::decoder::{Coverage, Decoder};
@@ -22,11 +25,10 @@ use fuzzing::seeds::seeds;
 use fuzzing::targets::{TARGETS, Target};
 use fuzzing::trial::{BOUNDS, Bounds, Fault, prepare, trial};
 
-/// Lets one test run at a time, because memory and panics are counted for the whole process.
-fn lock_process() -> MutexGuard<'static, ()> {
-    static PROCESS: Mutex<()> = Mutex::new(());
-    prepare();
-    PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
+/// Lets one test run at a time, because the tests measure how long an input takes.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn number(variable: &str, default: u64) -> u64 {
@@ -35,7 +37,9 @@ fn number(variable: &str, default: u64) -> u64 {
 
 #[test]
 fn no_input_makes_a_decoder_panic_hang_or_exceed_its_memory() {
-    let _process = lock_process();
+    let _turn = take_turn();
+    isolated_test!();
+    prepare();
     let seed = number("FUZZ_SEED", 1);
     let inputs = number("FUZZ_INPUTS", long::amount(10_000, 100_000)) as usize;
     let tallies = match campaign(&TARGETS, inputs, seed, BOUNDS) {
@@ -45,7 +49,7 @@ fn no_input_makes_a_decoder_panic_hang_or_exceed_its_memory() {
         ),
     };
     for tally in tallies {
-        println!(
+        eprintln!(
             "{}: {} inputs, {} kinds of coverage, at most {:?} and {} bytes",
             tally.name,
             tally.inputs,
@@ -59,7 +63,6 @@ fn no_input_makes_a_decoder_panic_hang_or_exceed_its_memory() {
 /// `FUZZ_CORPUS=write` adds the missing ones.
 #[test]
 fn the_corpus_has_every_message_of_the_interface() {
-    let _process = lock_process();
     for name in ["requests", "replies", "addresses", "lines", "redis"] {
         let existing = corpus(name);
         let missing: Vec<_> = seeds(name)
@@ -105,7 +108,9 @@ fn faulty(name: &'static str, start: fn() -> Box<dyn Decoder>) -> Target {
 #[test]
 fn the_fuzzer_finds_a_panic_a_slow_decoder_and_one_that_takes_too_much_memory() {
     long_test!();
-    let _process = lock_process();
+    let _turn = take_turn();
+    isolated_test!();
+    prepare();
     let bounds = Bounds {
         time: Duration::from_millis(100),
         memory: 1024 * 1024,
@@ -148,7 +153,9 @@ fn over_a_connection(corpus: &str) -> impl Iterator<Item = &'static Target> {
 #[test]
 fn the_largest_messages_stay_within_the_bounds() {
     long_test!();
-    let _process = lock_process();
+    let _turn = take_turn();
+    isolated_test!();
+    prepare();
     let mut faults = Vec::new();
     for (corpus, messages) in [
         ("requests", largest::requests()),
@@ -159,7 +166,7 @@ fn the_largest_messages_stay_within_the_bounds() {
             for (name, message) in &messages {
                 match trial(BOUNDS, || decoder.decode(message)) {
                     Ok((coverage, cost)) => {
-                        println!("{}: {name}: {coverage:?} {cost:?}", target.name)
+                        eprintln!("{}: {name}: {coverage:?} {cost:?}", target.name)
                     }
                     Err(fault) => faults.push(format!("{}: {name} {fault}", target.name)),
                 }

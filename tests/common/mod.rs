@@ -29,6 +29,7 @@ pub mod firewall;
 #[cfg(target_os = "linux")]
 pub mod hosts;
 pub mod http;
+pub mod isolation;
 pub mod legacy;
 mod legacy_handler;
 mod legacy_messages;

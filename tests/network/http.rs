@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::common;
 use crate::common::certificates::{Certificates, with};
 use crate::common::http::{HTTP, get, get_json, http_of, metric, send};
+use crate::common::isolation::isolated_test;
 use crate::common::stores::Stores;
 use crate::common::untrusted::available_connections;
 use crate::common::{NodeProcess, SOON, eventually, run, skip};
@@ -375,6 +376,7 @@ fn a_port_in_use_ends_the_program_with_a_sentence() {
 
 #[test]
 fn clients_that_open_fill_stall_and_corrupt_connections_do_not_stop_the_node() {
+    isolated_test!();
     let node = NodeProcess::start("storeserver", &[&["--bootstrap"], &HTTP[..]].concat());
     let at = http_of(&node);
     let client = StoreClient::new(node.location.clone());

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use thrifty_p2p::membership::Rng;
 
+use crate::common::isolation::isolated_test;
 use crate::common::network::free_high_port;
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually};
@@ -106,6 +107,7 @@ fn pipeline(random: &mut Rng, on_one_key: &str) -> Vec<String> {
 
 #[test]
 fn a_cluster_gives_the_same_replies_as_a_real_server() {
+    isolated_test!();
     let program = std::env::var("THRIFTY_REDIS_SERVER").unwrap_or("redis-server".into());
     if !is_installed(&program, Command::new(&program).arg("--version")) {
         return;
