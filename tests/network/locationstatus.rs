@@ -1,5 +1,6 @@
 //! Does `locationstatus` show the members of a network and whether they agree?
 
+use crate::common::isolation::isolated_test;
 use crate::common::network::{all_agree, free_port, start_network};
 use crate::common::{NodeProcess, SOON, eventually, run};
 use serde_json::Value;
@@ -96,7 +97,8 @@ fn without_a_peer_it_exits_with_3_and_prints_nothing_on_stdout() {
 
 #[test]
 fn without_an_option_it_finds_a_peer_on_this_host() {
-    // At the first free port from 9900 upward. Other nodes may run on this host.
+    // Outside a namespace, another node might have the first default port.
+    isolated_test!();
     let node = NodeProcess::start_exactly("location", &[]);
     let output = run("locationstatus", &[]);
     let table = String::from_utf8(output.stdout).unwrap();
@@ -104,9 +106,7 @@ fn without_an_option_it_finds_a_peer_on_this_host() {
         output.status.code().is_some_and(|code| code <= 1),
         "{table}"
     );
-    if node.location.port() == 9900 {
-        assert!(table.contains(node.at()), "{table}");
-    }
+    assert!(table.contains(node.at()), "{table}");
 }
 
 #[test]
