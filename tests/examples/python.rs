@@ -280,6 +280,26 @@ fn a_python_program_written_against_a2023ba_still_works() {
 }
 
 #[test]
+fn a_python_program_written_against_b845df0_still_works() {
+    let Some((python, stubs)) = python() else {
+        return;
+    };
+    let import = Command::new(&python).args(["-c", "import redis"]).output();
+    if !import.unwrap().status.success() {
+        return skip("needs a Python with the package redis");
+    }
+    let redis = common::network::free_high_port().to_string();
+    let options = ["--bootstrap", "--advertise=127.0.0.1", "--redis", &redis];
+    let node = NodeProcess::start("storeserver", &options);
+    let program = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/data/released/api_b845df0.py"
+    );
+    let printed = printed(&python, &stubs, &[program, node.at(), &redis]);
+    assert_eq!(printed, "the Python program of b845df0 passes");
+}
+
+#[test]
 fn the_package_and_the_commands_watch_keys() {
     package_passes("test_watches");
 }

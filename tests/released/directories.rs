@@ -24,7 +24,7 @@ struct Release {
 /// The directory of a node, and its options.
 type Node = (&'static str, &'static str);
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         commit: "659c03a",
         stopped_at: 1_797_720_060,
@@ -33,6 +33,11 @@ const RELEASES: [Release; 2] = [
     Release {
         commit: "a2023ba",
         stopped_at: 1_798_236_460,
+        clusters: &[(".", WITH_CONSENSUS)],
+    },
+    Release {
+        commit: "b845df0",
+        stopped_at: 1_798_280_580,
         clusters: &[(".", WITH_CONSENSUS)],
     },
 ];

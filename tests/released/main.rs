@@ -7,11 +7,13 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
-// These two programs were written against 659c03a and a2023ba. They are never edited, not even formatted.
+// These programs were written against 659c03a, a2023ba and b845df0. They are never edited, not even formatted.
 #[rustfmt::skip]
 mod api;
 #[rustfmt::skip]
 mod api_a2023ba;
+#[rustfmt::skip]
+mod api_b845df0;
 mod directories;
 mod interface;
 mod mixed;
