@@ -7,6 +7,9 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
+#[path = "../redis/resp.rs"]
+mod resp;
+
 // These programs were written against 659c03a, a2023ba and b845df0. They are never edited, not even formatted.
 #[rustfmt::skip]
 mod api;
@@ -14,6 +17,8 @@ mod api;
 mod api_a2023ba;
 #[rustfmt::skip]
 mod api_b845df0;
+mod commands;
 mod directories;
+mod features;
 mod interface;
 mod mixed;

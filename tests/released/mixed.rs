@@ -1,8 +1,6 @@
 //! Tests that the commands of a release work together with the current ones.
-//!
-//! `THRIFTY_RELEASED` names a directory with the released commands. `.ci/run` builds them from the history.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,36 +12,46 @@ use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
 use thrifty_p2p::refusal::RefusalKind;
 
+use crate::commands::{A2023BA, B845DF0, released, start, today};
 use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, stats};
-use crate::common::{
-    NodeProcess, SOON, ended, eventually, pipe, program, run, run_with_input, skip,
-};
+use crate::common::{NodeProcess, SOON, ended, eventually, pipe, run, run_with_input};
 
 /// A node that returns makes a call for each stripe and source, and yields to the load after each.
 const COPY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The folder of the released programs. None, with a word, if there is none.
-fn released() -> Option<PathBuf> {
-    let folder = std::env::var_os("THRIFTY_RELEASED").filter(|folder| !folder.is_empty());
-    if folder.is_none() {
-        skip("THRIFTY_RELEASED names no folder of released programs");
-    }
-    folder.map(PathBuf::from)
+/// Runs the tests that apply to every release, in a module named after it.
+macro_rules! tests_with {
+    ($module:ident, $commit:expr) => {
+        mod $module {
+            use super::*;
+
+            #[test]
+            fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
+                use_the_nodes_of_the_other_version($commit);
+            }
+
+            #[test]
+            fn a_rolling_upgrade_and_the_way_back_refuse_no_call_in_memory() {
+                upgrade_and_go_back($commit, false, "continue");
+            }
+
+            #[test]
+            fn a_rolling_upgrade_and_the_way_back_refuse_no_call_with_directories() {
+                upgrade_and_go_back($commit, true, "continue");
+            }
+
+            #[test]
+            fn a_rolling_upgrade_and_the_way_back_refuse_no_call_where_splits_stop() {
+                upgrade_and_go_back($commit, true, "stop");
+            }
+        }
+    };
 }
 
-fn today() -> &'static Path {
-    Path::new(program("storeserver")).parent().unwrap()
-}
-
-fn start(program: PathBuf, options: &[&str]) -> NodeProcess {
-    let mut command = Command::new(&program);
-    command.arg("--advertise=127.0.0.1").args(options);
-    let mut node = NodeProcess::spawn_command(command, format!("{program:?} {options:?}"));
-    node.wait_until_it_serves();
-    node
-}
+tests_with!(a2023ba, A2023BA);
+tests_with!(b845df0, B845DF0);
 
 /// Commands in their order, each with its exit status and a part of what it prints.
 const SESSION: &[(&str, i32, &str)] = &[
@@ -62,9 +70,9 @@ const SESSION: &[(&str, i32, &str)] = &[
     ("storeget --no-such-option", 2, ""),
 ];
 
-#[test]
-fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
-    let Some(old) = released() else { return };
+/// Runs the session and a restore with the clients of each version, against a node of the other.
+fn use_the_nodes_of_the_other_version(commit: &str) {
+    let Some(old) = released(commit) else { return };
     for (nodes, clients) in [(&*old, today()), (today(), &*old)] {
         let options = ["--port=0", "--bootstrap", "--replicas=1"];
         let node = start(nodes.join("storeserver"), &options);
@@ -95,7 +103,7 @@ fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other()
 
 #[test]
 fn updates_and_watches_are_refused_and_change_nothing_until_the_old_node_has_left() {
-    let Some(old) = released() else { return };
+    let Some(old) = released(A2023BA) else { return };
     let options = ["--port=0", "--bootstrap", "--replicas=1"];
     let first = start(today().join("storeserver"), &options);
     let mut second = start(old.join("storeserver"), &["--port=0", "-h", first.at()]);
@@ -130,8 +138,20 @@ fn updates_and_watches_are_refused_and_change_nothing_until_the_old_node_has_lef
 }
 
 #[test]
-fn old_and_new_nodes_are_told_apart_and_pass_on_each_others_refusals() {
-    let Some(old) = released() else { return };
+fn nodes_of_a2023ba_are_told_apart_and_pass_on_refusals() {
+    // The kind is lost whenever the refusal passes through the old node.
+    tell_apart_and_refuse(A2023BA, &[RefusalKind::OutOfSpace, RefusalKind::Other]);
+}
+
+#[test]
+fn nodes_of_b845df0_are_told_apart_and_pass_on_refusals_with_their_kind() {
+    tell_apart_and_refuse(B845DF0, &[RefusalKind::OutOfSpace]);
+}
+
+/// Checks the versions in the status of an old and a new node, and that a write for which the new node has
+/// no room is refused with one of these `kinds`.
+fn tell_apart_and_refuse(commit: &str, kinds: &[RefusalKind]) {
+    let Some(old) = released(commit) else { return };
     let first = start(
         today().join("storeserver"),
         &[
@@ -159,15 +179,12 @@ fn old_and_new_nodes_are_told_apart_and_pass_on_each_others_refusals() {
         "{table}"
     );
 
-    // Either node may be the primary. The kind is lost whenever the refusal passes through the old one.
+    // Either node may be the primary.
     for (node, key) in [&first, &second].into_iter().cycle().zip(0..20) {
         let client = StoreClient::new(node.location.clone());
         let error = client.put(&[key], &[0; 200_000]).unwrap_err();
         let kind = error.refusal_kind().unwrap();
-        assert!(
-            matches!(kind, RefusalKind::OutOfSpace | RefusalKind::Other),
-            "{error}"
-        );
+        assert!(kinds.contains(&kind), "{error}");
         assert!(!error.may_have_taken_effect(), "{error}");
         assert_eq!(client.get(&[key]).unwrap(), None);
     }
@@ -175,8 +192,8 @@ fn old_and_new_nodes_are_told_apart_and_pass_on_each_others_refusals() {
 
 /// Restarts three released nodes one by one with today's program, and again with the released one,
 /// under a load in which no call may fail.
-fn upgrade_and_go_back(has_data: bool, on_split: &str) {
-    let Some(old) = released() else { return };
+fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
+    let Some(old) = released(commit) else { return };
     let directory = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| free_port().to_string());
     let mut stores = Stores::default();
@@ -222,21 +239,6 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
     for client in stores.clients() {
         assert!(pairs().all(|(key, value)| client.get(&key).unwrap() == Some(value)));
     }
-}
-
-#[test]
-fn a_rolling_upgrade_and_the_way_back_refuse_no_call_in_memory() {
-    upgrade_and_go_back(false, "continue");
-}
-
-#[test]
-fn a_rolling_upgrade_and_the_way_back_refuse_no_call_with_directories() {
-    upgrade_and_go_back(true, "continue");
-}
-
-#[test]
-fn a_rolling_upgrade_and_the_way_back_refuse_no_call_where_splits_stop() {
-    upgrade_and_go_back(true, "stop");
 }
 
 /// A node of a protocol that today's nodes cannot speak (see `store::handler::SERVICE`).
