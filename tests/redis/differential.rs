@@ -9,7 +9,7 @@ use thrifty_p2p::membership::Rng;
 use crate::common::isolation::isolated_test;
 use crate::common::network::free_high_port;
 use crate::common::stores::Stores;
-use crate::common::{SOON, eventually};
+use crate::common::{SOON, eventually, skip};
 use crate::{REDIS, connect, connect_to, is_installed, long};
 
 /// The commands on the key `K`. A capital letter stands for a random word from [`WORDS`].
@@ -23,8 +23,8 @@ const ON_ONE_KEY: &str = "get K,get K,set K V,set K V,set K V O,set K V O O,set 
 const ALONE: &str = "mget a b c,mset a V b V,mset a V b,del a b a,exists a b c,get,set K,nonsense V,exec,discard,\
     expire K -1 C,setex K 0 V,psetex K x V,select 0,dbsize,keys [a]*";
 
-/// The commands that Redis 7 lacks, or answers differently from Valkey.
-const VALKEY: &str = "set K V ifeq V,set K V ifeq V O,delifeq K V,getex K X T";
+/// The commands that Redis 7 lacks, or answers differently from Valkey 9.
+const VALKEY_9: &str = "set K V ifeq V,set K V ifeq V O,delifeq K V,getex K X T";
 
 const WORDS: [(&str, &str); 9] = [
     (
@@ -124,15 +124,21 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
     ]);
     let _server = Reference(server.stdout(Stdio::null()).spawn().unwrap());
     eventually("the server listens", SOON, || connect_to(port).is_ok());
+    // Valkey 8 knows IFEQ, but not DELIFEQ.
+    let on_one_key = if connect_to(port).unwrap().call("delifeq a b") == ":0" {
+        format!("{ON_ONE_KEY},{VALKEY_9}")
+    } else {
+        skip(format!(
+            "IFEQ and DELIFEQ are not compared with {program}, which is not Valkey 9"
+        ));
+        ON_ONE_KEY.to_owned()
+    };
     let stores = Stores::start(3, &REDIS);
     for (seed, node) in stores.nodes.iter().enumerate() {
         let (mut ours, mut theirs) = (connect(node), connect_to(port).unwrap());
         let hello = format!("hello {}", 2 + seed % 2);
         ours.call(&hello);
-        let on_one_key = match theirs.call(&hello).contains("valkey") {
-            true => format!("{ON_ONE_KEY},{VALKEY}"),
-            false => ON_ONE_KEY.to_owned(),
-        };
+        theirs.call(&hello);
         let mut random = Rng::new(seed as u64);
         for _ in 0..long::amount(60, 1_000) {
             let commands = pipeline(&mut random, &on_one_key);
