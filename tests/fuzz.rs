@@ -19,11 +19,13 @@ use std::time::Duration;
 use common::isolation::isolated_test;
 use fuzzing::campaign::campaign;
 use fuzzing::corpus::{corpus, path, to_hex};
-use fuzzing::decoder::{Coverage, Decoder};
+use fuzzing::decoder::{Coverage, Decoder, name_of};
 use fuzzing::largest;
+use fuzzing::methods::METHODS;
+use fuzzing::replies::replies;
 use fuzzing::seeds::seeds;
 use fuzzing::targets::{TARGETS, Target};
-use fuzzing::trial::{BOUNDS, Bounds, Fault, prepare, trial};
+use fuzzing::trial::{BOUNDS, Bounds, Fault, has_panicked, prepare, trial};
 
 /// Lets one test run at a time, because the tests measure how long an input takes.
 fn take_turn() -> MutexGuard<'static, ()> {
@@ -48,6 +50,7 @@ fn no_input_makes_a_decoder_panic_hang_or_exceed_its_memory() {
             "{finding}\nThe seed was {seed}. Add the hexadecimal digits as a line to tests/data/fuzz."
         ),
     };
+    assert!(!has_panicked(), "a node panicked after its last input");
     for tally in tallies {
         eprintln!(
             "{}: {} inputs, {} kinds of coverage, at most {:?} and {} bytes",
@@ -57,6 +60,30 @@ fn no_input_makes_a_decoder_panic_hang_or_exceed_its_memory() {
             tally.largest_cost.time,
             tally.largest_cost.memory
         );
+    }
+}
+
+/// Returns the first seed of a corpus that is a message of this method.
+fn seed_of(corpus: &str, method: &str) -> Option<Vec<u8>> {
+    let mut messages = seeds(corpus).into_iter().map(|(_, message)| message);
+    messages.find(|message| name_of(message) == method)
+}
+
+#[test]
+fn every_method_of_the_thrift_files_has_a_request_among_the_seeds() {
+    assert!(METHODS.len() >= 54, "not all were found: {METHODS:?}");
+    let names = METHODS.iter().map(|method| &method.name);
+    let missing = Vec::from_iter(names.filter(|name| seed_of("requests", name).is_none()));
+    assert!(missing.is_empty(), "add {missing:?} to seeds.rs");
+}
+
+#[test]
+fn every_method_with_a_reply_has_one_among_the_seeds_that_the_fuzzer_decodes() {
+    let mut decoder = replies();
+    for method in METHODS.iter().filter(|method| !method.is_oneway) {
+        let name = &method.name;
+        let reply = seed_of("replies", name).unwrap_or_else(|| panic!("add {name} to seeds.rs"));
+        assert_eq!(decoder.decode(&reply).end, 0, "add {name} to replies.rs");
     }
 }
 

@@ -3,6 +3,8 @@
 use thrift::protocol::{TBinaryInputProtocol, TInputProtocol};
 use thrifty_p2p::rpc::dialer::limits;
 
+use super::methods::METHODS;
+
 /// How far a decoder got with an input.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Coverage {
@@ -19,61 +21,9 @@ pub trait Decoder {
     fn decode(&mut self, input: &[u8]) -> Coverage;
 }
 
-/// The methods that have a number of their own.
-const METHODS: [&str; 48] = [
-    "ping",
-    "service_type",
-    "service_types",
-    "debug",
-    "die",
-    "join",
-    "remove",
-    "add",
-    "get_all",
-    "get_node",
-    "exchange",
-    "members",
-    "ping_req",
-    "get",
-    "put",
-    "write",
-    "fetch",
-    "unset",
-    "write_if",
-    "unset_if",
-    "write_many",
-    "fetch_many",
-    "topology",
-    "scan",
-    "scan_sorted",
-    "write_as_primary",
-    "replicate",
-    "wait_until_finished",
-    "recall_writes",
-    "fetch_as_owner",
-    "rebalance_status",
-    "pull",
-    "pull_writes",
-    "stats",
-    "events",
-    "wait_for_change",
-    "wait_for_prefix",
-    "wait_as_owner",
-    "wait_for_commits",
-    "list_keys",
-    "health_probe",
-    "health_examine",
-    "health_verdict",
-    "increment",
-    "touch",
-    "write_keeping_ttl",
-    "update_many",
-    "update_as_primary",
-];
-
 /// The number of a method. All unknown methods share one number.
 pub fn method(name: &str) -> usize {
-    let known = METHODS.iter().position(|method| *method == name);
+    let known = METHODS.iter().position(|method| method.name == name);
     known.unwrap_or(METHODS.len())
 }
 

@@ -1,11 +1,8 @@
 //! Targets that decode requests: nodes in memory, or behind a connection to a server.
 //!
-//! A node that is fuzzed must not call others, because an input can name any address. Most of
-//! these nodes are not served, so the calls that the membership decides on are never made. The
-//! store that is served has no other member. A [`MethodFilter`] excludes some methods from some
-//! targets: those that call at once (`ping_req`), that wait for other members, that would add
-//! members to the served store, or that end it (`die`). Each of them except `ping_req` is a part
-//! of another target. The arguments of `ping_req` are those of `join`. No target runs [`CALLS_MEMBERS`].
+//! These targets finish each input before the next one, so that its time can be bounded. A
+//! [`MethodFilter`] therefore leaves the calls that wait on purpose to the targets in `served`, and also
+//! those that would make later calls wait. Only the store is served here, and it has no other member.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
@@ -19,6 +16,7 @@ use thrift::protocol::{
 use thrift::server::TProcessor;
 use thrifty_p2p::diststore::{StoreSyncHandler, StoreSyncProcessor};
 use thrifty_p2p::endpoint::{BindOptions, Endpoint};
+use thrifty_p2p::error::Error;
 use thrifty_p2p::handler::{BaseHandler, PlainLocator, serve};
 use thrifty_p2p::locator::{BaseSyncProcessor, LocatorSyncProcessor};
 use thrifty_p2p::node::Node;
@@ -30,9 +28,10 @@ use thrifty_p2p::store::limits::StoreLimits;
 use thrifty_p2p::store::store::Store;
 
 use super::decoder::{Bytes, Coverage, Decoder, depth, kind, method, protocol};
+use super::seeds::CLUSTER;
 
-/// The methods that no target runs, because they make a node call the members that an input has named.
-const CALLS_MEMBERS: [&str; 2] = ["health_examine", "health_verdict"];
+/// An examination probes a member for two seconds.
+const EXAMINATION: &str = "health_examine";
 
 /// Excludes some methods of a processor: their arguments are read, and nothing is done.
 struct MethodFilter<P> {
@@ -47,8 +46,7 @@ impl<P: TProcessor> TProcessor for MethodFilter<P> {
         output: &mut dyn TOutputProtocol,
     ) -> thrift::Result<()> {
         let header = input.read_message_begin()?;
-        let name = header.name.as_str();
-        if self.excluded.contains(&name) || CALLS_MEMBERS.contains(&name) {
+        if self.excluded.contains(&header.name.as_str()) {
             input.skip(TType::Struct)?;
             return Err("excluded".into());
         }
@@ -167,7 +165,7 @@ pub fn base() -> Box<dyn Decoder> {
 pub fn locator() -> Box<dyn Decoder> {
     let node = node("locator.Locator");
     let processor = LocatorSyncProcessor::new(PlainLocator { node });
-    in_memory(processor, &["ping_req"])
+    in_memory(processor, &[EXAMINATION])
 }
 
 /// A store that serves, the only node of its network.
@@ -190,18 +188,8 @@ struct RunningStore {
 
 impl RunningStore {
     fn start() -> RunningStore {
-        let limits = StoreLimits {
-            memory: 1024 * 1024,
-            ..StoreLimits::default()
-        };
-        let handler = StoreHandler::new(Store::new(node(SERVICE), None, limits));
-        let served = handler.clone();
-        let serving = thread::spawn(move || {
-            // Its peer is itself: it starts a new network.
-            let peer = served.endpoint().location().clone();
-            serve(served, StoreSyncProcessor::new, &[peer])
-        });
-        wait_until_serving(&handler);
+        let handler = new_store();
+        let serving = start_serving(&handler);
         RunningStore {
             processor: MethodFilter {
                 processor: StoreSyncProcessor::new(handler.clone()),
@@ -211,7 +199,6 @@ impl RunningStore {
                     "remove",
                     "add",
                     "exchange",
-                    "ping_req",
                     "wait_for_change",
                     "wait_for_prefix",
                     "wait_as_owner",
@@ -228,7 +215,26 @@ impl RunningStore {
     }
 }
 
-fn wait_until_serving(handler: &StoreHandler) {
+/// Returns a store with little memory, whose cluster will have the name that the seeds use.
+pub fn new_store() -> StoreHandler {
+    let limits = StoreLimits {
+        memory: 1024 * 1024,
+        ..StoreLimits::default()
+    };
+    let mut options = bind_options();
+    options.network = CLUSTER.split_once('/').map(|(_, id)| id.to_owned());
+    let node = Node::bind(&options, SERVICE).expect("a port is free");
+    StoreHandler::new(Store::new(node, None, limits))
+}
+
+/// Serves a store on a new thread, and waits until it has started a cluster.
+pub fn start_serving(handler: &StoreHandler) -> thread::JoinHandle<Result<(), Error>> {
+    let served = handler.clone();
+    let serving = thread::spawn(move || {
+        // Its peer is itself: it starts a new network.
+        let peer = served.endpoint().location().clone();
+        serve(served, StoreSyncProcessor::new, &[peer])
+    });
     let deadline = Instant::now() + Duration::from_secs(20);
     let is_serving = || {
         handler
@@ -239,13 +245,14 @@ fn wait_until_serving(handler: &StoreHandler) {
         assert!(Instant::now() < deadline, "the store does not serve");
         thread::sleep(Duration::from_millis(1));
     }
+    serving
 }
 
 /// A store that is not admitted: it learns members, and calls none of them.
 pub fn joiner() -> Box<dyn Decoder> {
     let handler = StoreHandler::new(Store::new(node(SERVICE), None, StoreLimits::default()));
     let excluded = &[
-        "ping_req",
+        EXAMINATION,
         "get",
         "put",
         "write",
@@ -284,7 +291,7 @@ pub fn locator_connections() -> Box<dyn Decoder> {
     let node = node("locator.Locator");
     let processor = MethodFilter {
         processor: LocatorSyncProcessor::new(PlainLocator { node }),
-        excluded: &["ping_req"],
+        excluded: &[EXAMINATION],
     };
     Box::new(Connections::start(processor, None, None))
 }

@@ -107,6 +107,14 @@ impl Replies {
                 Ok(())
             }
             "ping_req" => client.ping_req(locator::Location::default()).map(drop),
+            "tunnel" => client.tunnel(Default::default()).map(drop),
+            "declare_gone" => client.declare_gone(Default::default()).map(drop),
+            "network_time" => client.network_time().map(drop),
+            "health_probe" => client.health_probe(Vec::new()).map(drop),
+            "health_examine" => client
+                .health_examine(String::new(), Default::default(), String::new())
+                .map(drop),
+            "health_verdict" => client.health_verdict(0, String::new(), false),
             "events" => client.events(0, 0).map(drop),
             "get" => client.get(Vec::new()).map(drop),
             "write" => client.write(Vec::new(), Vec::new()).map(drop),
@@ -114,9 +122,22 @@ impl Replies {
             "unset" => client.unset(Vec::new()).map(drop),
             "write_if" => client.write_if(Vec::new(), Vec::new(), 0).map(drop),
             "unset_if" => client.unset_if(Vec::new(), 0).map(drop),
+            "increment" => client.increment(Vec::new(), 0, 0).map(drop),
+            "touch" => client.touch(Vec::new(), 0).map(drop),
+            "write_keeping_ttl" => client.write_keeping_ttl(Vec::new(), Vec::new()).map(drop),
+            "update_many" => client.update_many(Vec::new()).map(drop),
+            "update_as_primary" => client.update_as_primary(Vec::new(), 0).map(drop),
             "write_many" => client.write_many(Vec::new()).map(drop),
             "fetch_many" => client.fetch_many(Vec::new()).map(drop),
             "topology" => client.topology().map(drop),
+            "wait_for_change" => client
+                .wait_for_change(Vec::new(), 0, 0)
+                .map(from_read_result)
+                .map(drop),
+            "wait_as_owner" => client
+                .wait_as_owner(Vec::new(), 0, 0)
+                .map(from_read_result)
+                .map(drop),
             "wait_for_prefix" => client.wait_for_prefix(Vec::new(), Vec::new(), 0).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),
@@ -143,6 +164,9 @@ impl Replies {
                 writes.map(from_recent_write).for_each(drop);
                 Ok(())
             }
+            "held_copy" => client.held_copy(Vec::new()).map(drop),
+            "confirm" => client.confirm(Default::default(), 0).map(drop),
+            "report" => client.report(Default::default()).map(drop),
             "stats" => client.stats(true).map(drop),
             _ => client.ping(),
         }
@@ -237,7 +261,9 @@ struct ConnectionReplies {
 
 /// A target that decodes replies over connections.
 pub fn connection_replies() -> Box<dyn Decoder> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+    // The fuzzed nodes call ports of 127.0.0.1 at random, and this listener must get only the client's call.
+    let address = Ipv4Addr::new(127, 213, 147, 189);
+    let listener = TcpListener::bind((address, 0)).expect("a port is free");
     let location = listener.local_addr().expect("it has one").into();
     Box::new(ConnectionReplies {
         listener: Arc::new(listener),

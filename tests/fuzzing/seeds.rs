@@ -7,16 +7,19 @@ use thrift::protocol::{
     TMessageType, TOutputProtocol, TSerializable, TType,
 };
 use thrifty_p2p::diststore::{
-    ChangedKeys, CommittedKeys, Copy, Cursor, KeyPage, KeyRange, KeyValue, ListedKey, NodeId,
-    NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus,
-    RecentWrite, RecentWrites, Refused, Rejection, ReplicateResult, Saved, ScannedKeys,
-    ServerStats, SortedKeys, StatusReply, StoreSyncClient, TStoreSyncClient, Topology, Update,
-    UpdateKind, Write, WriteId, WriteResult,
+    Ballot, ChangedKeys, CommittedKeys, Configuration, Copy, Cursor, HeldCopy, KeyPage, KeyRange,
+    KeyValue, ListedKey, NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull,
+    ReadResult, RebalanceStatus, RecentWrite, RecentWrites, Refused, Rejection, Relayed,
+    ReplicateResult, Report, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
+    StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId,
+    WriteResult,
 };
 use thrifty_p2p::locator::{
-    Event, EventKind, Events, Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient,
+    Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
+    NetworkTime, Status, TBaseSyncClient, TLocatorSyncClient, TimeSource,
 };
 use thrifty_p2p::store::placement;
+use thrifty_p2p::store::table::stripe_of;
 
 /// A name and an input.
 type Seed = (String, Vec<u8>);
@@ -25,6 +28,12 @@ const UNIX_MILLIS: i64 = 1_763_000_000_000;
 const VERSION: i64 = UNIX_MILLIS << 20;
 const EXPIRES_AT: i64 = UNIX_MILLIS + 60_000;
 const PLACEMENT_ID: i64 = 0x0123_4567_89ab_cdef;
+
+/// The cluster name of the fuzzed stores.
+pub const CLUSTER: &str = "diststore.Store/7";
+
+/// Stands for the generation of the node that gets the input, which a corpus cannot know.
+pub const OWN_GENERATION: i64 = i64::from_be_bytes(*b"own gen.");
 
 /// The seeds of the corpus file with this name.
 pub fn seeds(corpus: &str) -> Vec<Seed> {
@@ -122,8 +131,43 @@ fn saved() -> Saved {
     Saved::new(vec![process(9901)], vec![process(9900), process(9901)], 6)
 }
 
+/// A report of the consensus with all its parts, in which a vote has accepted a configuration.
+fn report() -> Report {
+    let member = |port: i16| Seat::new(i64::from(port), process(port), true, false);
+    let configuration = |epoch| {
+        let members = vec![member(9901), member(9902)];
+        Configuration::new(Stamp::new(1, epoch, 9901), members, vec![member(9903)])
+    };
+    let ballot = || Ballot::new(2, 9901);
+    Report {
+        network: Some(CLUSTER.to_owned()),
+        sender: Some(member(9901)),
+        gossip_generation: Some(UNIX_MILLIS),
+        is_goodbye: Some(false),
+        stamp: configuration(3).stamp,
+        configuration: Some(configuration(3)),
+        vote: Some(Vote::new(ballot(), ballot(), configuration(4))),
+        vote_counts: Some(true),
+        unheard: Some(vec![9902]),
+        exited: Some(vec![process(9903)]),
+        lost: Some(vec![process(9904)]),
+        declared: Some(vec![process(9905)]),
+        served: Some(vec![process(9901)]),
+        grants: Some(true),
+        is_resting: Some(false),
+        relayed: Some(Relayed::new(vec![9902], 100, 500)),
+        grants_covered: Some(true),
+    }
+}
+
 fn pair(value: Option<Vec<u8>>) -> KeyValue {
     KeyValue::new(b"key".to_vec(), value, VERSION, EXPIRES_AT)
+}
+
+/// A cursor is valid only with the stripe of its key.
+fn cursor() -> Cursor {
+    let stripe = stripe_of(placement::Key::new(b"key"));
+    Cursor::new(stripe as i32, b"key".to_vec())
 }
 
 fn listed() -> ListedKey {
@@ -185,6 +229,13 @@ fn request<T>(name: &str, call: impl FnOnce(&mut Client<'_>) -> thrift::Result<T
     (name.to_owned(), bytes)
 }
 
+/// The bytes of a call, after those of an `exchange` that tells a store of the members from port 9901 on.
+fn about_a_member<T>(name: &str, call: impl FnOnce(&mut Client<'_>) -> thrift::Result<T>) -> Seed {
+    let (_, exchange) = request("exchange", |c| c.exchange(gossip(CLUSTER)));
+    let (name, call) = request(name, call);
+    (name, [exchange, call].concat())
+}
+
 fn requests() -> Vec<Seed> {
     let key = || b"key".to_vec();
     let value = || Some(b"value".to_vec());
@@ -194,7 +245,7 @@ fn requests() -> Vec<Seed> {
             PLACEMENT_ID,
             0,
             vec![process(9902)],
-            Cursor::new(7, key()),
+            cursor(),
             vec![1, -2],
         )
     };
@@ -230,6 +281,20 @@ fn requests() -> Vec<Seed> {
         request("health_verdict", |c| {
             c.health_verdict(UNIX_MILLIS, "it is slow".into(), true)
         }),
+        request("a verdict on a process that is needed", |c| {
+            c.health_verdict(OWN_GENERATION, "it is slow".into(), false)
+        }),
+        about_a_member("the examination of a member", |c| {
+            c.health_examine(CLUSTER.into(), location(9901), String::new())
+        }),
+        about_a_member("a fault that a member admits", |c| {
+            c.health_examine(CLUSTER.into(), location(9901), "it is slow".into())
+        }),
+        about_a_member("a tunnel to a member", |c| c.tunnel(location(9901))),
+        about_a_member("a member that is gone", |c| c.declare_gone(location(9903))),
+        request("tunnel", |c| c.tunnel(location(9902))),
+        request("declare_gone", |c| c.declare_gone(location(9903))),
+        request("network_time", |c| c.network_time()),
         request("events", |c| c.events(-1, 1_000)),
         request("get", |c| c.get(key())),
         request("put", |c| c.put(key(), b"value".to_vec())),
@@ -263,7 +328,7 @@ fn requests() -> Vec<Seed> {
         request("topology", |c| c.topology()),
         request("scan", |c| {
             let range = KeyRange::new(key(), key(), value());
-            c.scan(PLACEMENT_ID, Cursor::new(7, key()), range, true)
+            c.scan(PLACEMENT_ID, cursor(), range, true)
         }),
         request("scan_sorted", |c| {
             let range = KeyRange::new(key(), key(), value());
@@ -285,11 +350,17 @@ fn requests() -> Vec<Seed> {
         request("fetch_as_owner", |c| {
             c.fetch_as_owner(vec![key()], PLACEMENT_ID)
         }),
+        request("confirm", |c| c.confirm(process(9902), PLACEMENT_ID)),
+        request("report", |c| c.report(report())),
         request("rebalance_status", |c| c.rebalance_status(status(), true)),
         request("pull", |c| c.pull(pull())),
         request("pull_writes", |c| c.pull_writes(pull(), 7)),
         request("stats", |c| c.stats(true)),
         request("held_copy", |c| c.held_copy(b"key".to_vec())),
+        // It comes late, because a store that is out of service refuses most calls.
+        request("a verdict on this process", |c| {
+            c.health_verdict(OWN_GENERATION, "it is slow".into(), true)
+        }),
         ("several calls".to_owned(), several),
         (
             "ping with an old header".to_owned(),
@@ -330,6 +401,11 @@ fn reply(name: &str, kind: TType, write: &dyn Fn(&mut Output<'_>) -> thrift::Res
     (name.to_owned(), bytes)
 }
 
+fn empty_reply(name: &str) -> Seed {
+    let bytes = reply_or_call(name, TMessageType::Reply, None, &|_| Ok(()));
+    (name.to_owned(), bytes)
+}
+
 fn record(name: &str, record: &impl TSerializable) -> Seed {
     reply(name, TType::Struct, &|o| record.write_to_out_protocol(o))
 }
@@ -367,7 +443,7 @@ fn replies() -> Vec<Seed> {
     let events = Events::new(vec![event], UNIX_MILLIS << 10, false);
     let page = Page::new(
         vec![pair(value()), pair(None)],
-        Cursor::new(7, b"key".to_vec()),
+        cursor(),
         true,
         vec![255, -1],
     );
@@ -411,6 +487,17 @@ fn replies() -> Vec<Seed> {
         ],
         false,
     );
+    let time = NetworkTime::new(
+        CLUSTER.to_owned(),
+        TimeSource::DISK,
+        UNIX_MILLIS,
+        UNIX_MILLIS - 1,
+        UNIX_MILLIS,
+    );
+    let sum = || WriteResult {
+        number: Some(-7),
+        ..WriteResult::new(VERSION, true, None, false)
+    };
     let exception = reply_or_call(
         "get",
         TMessageType::Exception,
@@ -424,10 +511,7 @@ fn replies() -> Vec<Seed> {
         &|o| Refused::new("not ready".to_owned()).write_to_out_protocol(o),
     );
     vec![
-        (
-            "ping".to_owned(),
-            reply_or_call("ping", TMessageType::Reply, None, &|_| Ok(())),
-        ),
+        empty_reply("ping"),
         reply("service_type", TType::String, &|o| {
             o.write_string("diststore.Store")
         }),
@@ -446,6 +530,18 @@ fn replies() -> Vec<Seed> {
         record("members", &reply_gossip()),
         record("events", &events),
         reply("ping_req", TType::Bool, &|o| o.write_bool(true)),
+        reply("tunnel", TType::Bool, &|o| o.write_bool(true)),
+        reply("declare_gone", TType::Bool, &|o| o.write_bool(true)),
+        record("network_time", &time),
+        record(
+            "health_probe",
+            &HealthProbeReply::new(vec![0; 12], 900, false, true),
+        ),
+        record(
+            "health_examine",
+            &HealthFinding::new(false, "it is slow".to_owned(), true),
+        ),
+        empty_reply("health_verdict"),
         reply("get", TType::String, &|o| o.write_bytes(b"value")),
         reply("write", TType::I64, &|o| o.write_i64(VERSION)),
         record("fetch", &ReadResult::new(value(), VERSION, EXPIRES_AT)),
@@ -510,6 +606,16 @@ fn replies() -> Vec<Seed> {
         record("pull", &page),
         record("pull_writes", &writes),
         record("stats", &stats),
+        reply("increment", TType::I64, &|o| o.write_i64(-7)),
+        reply("touch", TType::Bool, &|o| o.write_bool(true)),
+        reply("write_keeping_ttl", TType::I64, &|o| o.write_i64(VERSION)),
+        records("update_many", &[sum()]),
+        record("update_as_primary", &PrimaryReply::new(vec![sum()], 77)),
+        record("wait_for_change", &ReadResult::new(value(), VERSION, None)),
+        record("wait_as_owner", &ReadResult::new(None, VERSION, None)),
+        record("held_copy", &HeldCopy::new(VERSION, 5, true)),
+        reply("confirm", TType::Bool, &|o| o.write_bool(true)),
+        record("report", &report()),
         ("an exception".to_owned(), exception),
         ("a refusal".to_owned(), refused),
     ]

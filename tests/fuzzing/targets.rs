@@ -8,6 +8,7 @@ use thrifty_p2p::redis::request::{Parser, ProtocolError};
 use super::decoder::{Coverage, Decoder};
 use super::nodes::{base, joiner, locator, locator_connections, store, store_connections};
 use super::replies::{connection_replies, replies};
+use super::served::{continuing_store, stopping_store};
 
 /// A decoder with a name and a corpus.
 pub struct Target {
@@ -18,7 +19,7 @@ pub struct Target {
     pub weight: usize,
 }
 
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 13] = [
     Target {
         name: "locator.Base",
         corpus: "requests",
@@ -84,6 +85,18 @@ pub const TARGETS: [Target; 11] = [
         corpus: "replies",
         start: connection_replies,
         weight: 1,
+    },
+    Target {
+        name: "a whole store with --on-split continue",
+        corpus: "requests",
+        start: continuing_store,
+        weight: 2,
+    },
+    Target {
+        name: "a whole store with --on-split stop",
+        corpus: "requests",
+        start: stopping_store,
+        weight: 2,
     },
 ];
 

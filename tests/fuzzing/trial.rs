@@ -12,7 +12,7 @@ use peak_alloc::PeakAlloc;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// The panics of all threads, including those that no test joins.
+/// The panics that no trial has reported yet, of all threads, including those that no test joins.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 /// The most that one input may cost.
@@ -90,16 +90,22 @@ pub fn trial<T>(bounds: Bounds, mut decode: impl FnMut() -> T) -> Result<(T, Cos
     }
 }
 
+/// Returns true if a thread has panicked since the last trial.
+pub fn has_panicked() -> bool {
+    PANICS.load(Relaxed) > 0
+}
+
 fn once<T>(decode: &mut impl FnMut() -> T) -> Result<(T, Cost), Fault> {
-    let panics = PANICS.load(Relaxed);
     let began = Instant::now();
     MEMORY.reset_peak_usage();
     let before = MEMORY.current_usage();
     let result = panic::catch_unwind(AssertUnwindSafe(decode));
     let memory = MEMORY.peak_usage().saturating_sub(before);
     let time = began.elapsed();
+    // A call that an earlier input has left waiting may also have panicked between two trials.
+    let panics = PANICS.swap(0, Relaxed);
     match result {
-        Ok(result) if PANICS.load(Relaxed) == panics => Ok((result, Cost { time, memory })),
+        Ok(result) if panics == 0 => Ok((result, Cost { time, memory })),
         _ => Err(Fault::Panicked),
     }
 }
