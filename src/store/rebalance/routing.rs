@@ -302,30 +302,12 @@ impl Routing {
         if self.reconfirmed_by.is_some() {
             return false;
         }
-        let index_of = |id: u64| self.placements.iter().position(|known| known.id() == id);
-        let Some(requested_index) = index_of(placement_id) else {
-            return false;
-        };
-        // The placement may name an earlier process at this node's address. This process does not have
-        // the keys that the earlier process held.
-        if !self.placements[requested_index].contains(&self.me) {
-            return false;
-        }
-        // The read placement and all older placements on the list still receive every write, and this node
-        // keeps their keys until the rebalance settles. Peers that still read by them can therefore be
-        // served.
-        let read_index = self
-            .read_placement
-            .as_ref()
-            .and_then(|read| index_of(read.id()));
-        if self.holds_read_placement
-            && read_index.is_some_and(|read_index| requested_index <= read_index)
-        {
-            return true;
-        }
-        // Once this node has reported that it is synced in a placement, a peer may start to read by it. This
-        // node must answer even if it has installed a newer placement since, or that peer could not read.
-        self.synced.contains(&placement_id)
+        // A leaving node is synced in placements that give it no keys.
+        let is_member = |placement: &Arc<Placement>| placement.contains(&self.me);
+        // A listed placement receives every write, and this node keeps its keys until the rebalance settles. So
+        // having been synced in it once is enough, whichever placement this node reads by itself. Having switched
+        // to a later placement is not, because nobody may have copied the keys for the first placement of a list.
+        self.placement(placement_id).is_some_and(is_member) && self.synced.contains(&placement_id)
     }
 
     /// Returns true if this node is serving and has every committed write of `key`, because it is a
