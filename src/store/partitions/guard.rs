@@ -4,8 +4,9 @@
 //! - With `--on-split stop`, it refuses every call if this node cannot reach a majority.
 //! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
 //! - It refuses to report a key as missing if all replicas of the key could be among the
-//!   [absent](super::absences) members. The key may then exist on the other side of a network partition. A primary
-//!   asks too, before it executes a write whose effect depends on the key being missing.
+//!   [absent](super::absences) members. The key may then exist on the other side of a network partition. It does not
+//!   trust a [leftover](super::leftovers) copy of such a key either. A primary asks too, before it executes a write
+//!   whose effect depends on the key's value.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -13,10 +14,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use log::warn;
 
 use super::absences::{Absences, Whereabouts};
 use super::confirmations::Confirmations;
+use super::leftovers::Leftovers;
 use crate::location::Location;
 use crate::membership::Status;
 use crate::plural::counted;
@@ -24,9 +27,10 @@ use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
-use crate::store::placement::NodeId;
+use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
+use crate::store::versions::Entry;
 use crate::sys::{Instant, Mutex};
 
 /// How long it can take to prove that a down member's process has exited. The proof needs another member on
@@ -57,6 +61,8 @@ pub(crate) struct PartitionGuard {
     absences: Mutex<Absences>,
     /// The number of `absences`, stored separately so that requests can read it without a lock.
     absent_count: AtomicUsize,
+    /// Set from when some keys may have lost all their replicas, for as long as those replicas may return.
+    leftovers: ArcSwapOption<Leftovers>,
     /// The deadline after which silent members are reported as missing. It is set on first use.
     search_deadline: OnceLock<Instant>,
 }
@@ -77,6 +83,7 @@ impl PartitionGuard {
             counted_members: Mutex::default(),
             absences: Mutex::default(),
             absent_count: AtomicUsize::default(),
+            leftovers: ArcSwapOption::empty(),
             search_deadline: OnceLock::default(),
         })
     }
@@ -135,6 +142,21 @@ impl PartitionGuard {
             routing.me().location,
             members.join(", ")
         ))
+    }
+
+    /// Checks that `entry`, which a lookup has returned for `key`, may be taken for the key's state. A tombstone
+    /// shows that a key was deleted, but no entry shows nothing.
+    ///
+    /// # Errors
+    /// Fails if there is no entry or only a leftover copy, and absent members may hold the key.
+    pub fn check_entry(&self, key: Key<'_>, entry: Option<&Entry>) -> Result<(), StoreError> {
+        let Some(entry) = entry else {
+            return self.check_missing();
+        };
+        match &*self.leftovers.load() {
+            Some(leftovers) if leftovers.include(key, entry.version) => self.check_missing(),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that this node may report a key as missing.
@@ -230,6 +252,36 @@ impl PartitionGuard {
         absences.update(&self.view.routing(), &gossip, has_disks);
     }
 
+    /// Records which keys have lost all their replicas. Reads of those keys find nothing until the placement
+    /// is replaced, so this happens before any leftover can be read.
+    fn update_leftovers(&self, routing: &Routing, read: &Arc<Placement>) {
+        if self.check_missing().is_ok() {
+            return self.leftovers.store(None);
+        }
+        let gone = read.members().filter(|node| routing.is_gone(node));
+        let gone: Vec<NodeId> = gone.cloned().collect();
+        let replicas = routing.replicas().unwrap_or(0);
+        let known = self.leftovers.load_full();
+        let is_news = known
+            .as_ref()
+            .is_none_or(|known| known.placement.id() == read.id() && known.gone.len() < gone.len());
+        if !is_news || gone.len() < replicas.min(read.members().len()) {
+            return;
+        }
+        let mut absent_for = Duration::ZERO;
+        for (member, time) in self.view.node.out_of_reach() {
+            if gone.iter().any(|node| node.location == member) {
+                absent_for = absent_for.max(time);
+            }
+        }
+        self.leftovers.store(Some(Arc::new(Leftovers {
+            placement: read.clone(),
+            replicas,
+            gone,
+            noticed_at: self.view.node.time() - absent_for.as_millis() as i64,
+        })));
+    }
+
     fn change_absences<T>(&self, change: impl FnOnce(&mut Absences) -> T) -> T {
         let mut absences = self.absences.lock();
         let result = change(&mut absences);
@@ -260,6 +312,7 @@ impl PartitionGuard {
             *counted = members;
         }
         self.members_before_partition.store(counted.len(), Relaxed);
+        self.update_leftovers(routing, read);
     }
 
     /// Returns true if more than half of the members are out of reach.

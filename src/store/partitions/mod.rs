@@ -14,5 +14,6 @@
 mod absences;
 pub(super) mod confirmations;
 pub(super) mod guard;
+mod leftovers;
 pub mod losses;
 pub mod quorum;

@@ -85,6 +85,7 @@ impl Fetcher {
         if !held.is_finished || held.entry.expires_at().is_some() {
             return None;
         }
+        self.guard.check_entry(key, Some(&held.entry)).ok()?;
         // The caller checked the route before this read. The thread may have been paused since then, and if
         // the node has been replaced in the meantime, its entry may be stale.
         if self.view.read_route(key) != ReadRoute::Local {
@@ -103,7 +104,7 @@ impl Fetcher {
         };
         // The route is checked last, for the same reason as in `lasting_entry`.
         let still_answers = || self.view.read_route(key) == ReadRoute::Local;
-        if !self.is_final_answer(entry.as_ref()) || !still_answers() {
+        if !self.is_final_answer(key, entry.as_ref()) || !still_answers() {
             return None;
         }
         log_found(key.bytes, entry.as_ref());
@@ -121,7 +122,7 @@ impl Fetcher {
         let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());
         self.lookup.start_read(key, route, move |answer| {
             if let Some(entry) = answer
-                && fetcher.is_final_answer(entry.as_ref())
+                && fetcher.is_final_answer(Key::new(&owned_key), entry.as_ref())
             {
                 log_found(&owned_key, entry.as_ref());
                 on_done(Ok(entry.map(|entry| fetcher.with_expiry_date(entry))));
@@ -135,12 +136,10 @@ impl Fetcher {
     }
 
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
-    /// has expired, or if there is no entry and the key may exist on the other side of a network partition.
-    fn is_final_answer(&self, entry: Option<&Entry>) -> bool {
-        match entry {
-            Some(entry) => !entry.has_expired(self.view.node.time()),
-            None => self.guard.check_missing().is_ok(),
-        }
+    /// has expired, or if absent members may hold the key's real entry.
+    fn is_final_answer(&self, key: Key<'_>, entry: Option<&Entry>) -> bool {
+        let has_expired = entry.is_some_and(|entry| entry.has_expired(self.view.node.time()));
+        !has_expired && self.guard.check_entry(key, entry).is_ok()
     }
 
     /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.
@@ -202,9 +201,9 @@ impl Fetcher {
                     expired.push(key.bytes);
                 }
             }
-            // A tombstone shows that a key was deleted. A key without any entry may instead be with absent
-            // members, and is read again once they have returned.
-            if entries.iter().any(Option::is_none) && self.guard.check_missing().is_err() {
+            // If absent members may hold a key's real entry, it is read again once they have returned.
+            let mut found = keys.iter().zip(&entries);
+            if found.any(|(key, entry)| self.guard.check_entry(*key, entry.as_ref()).is_err()) {
                 self.guard.wait_for_missing(deadline)?;
             } else if expired.is_empty() {
                 break;

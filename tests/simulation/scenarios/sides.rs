@@ -11,11 +11,12 @@ use thrifty_p2p::store::versions::next_version;
 
 use crate::cluster::{Cluster, call, client, location};
 use crate::judge::{Judge, value_of};
-use crate::kernel::{Health, Host, Link, any, below, ms, now, one_in, sleep, up_to};
+use crate::kernel::{Health, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::linearizable::Kind;
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call, owners};
+use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
 
 const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
@@ -121,6 +122,37 @@ fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
             sleep(up_to(100));
         }
         scene.start(one);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_former_replicas_copy_is_not_taken_for_the_value_while_all_replicas_are_away() {
+    simulate(2, || {
+        let (mut scene, [joins, second, former, _]) = Scene::before_join("--replicas 2");
+        // The former replica cannot sweep while the last write that it has received is pending.
+        scene.spoil(&[second], &[joins], NO_PULLS);
+        scene.start(joins);
+        sleep(ms(1_000));
+        assert!(scene.put(second));
+        scene.heal();
+        let never_finished = Link::DelaysCalls("wait_until_finished", HOUR);
+        scene.spoil(&[former], &[joins], never_finished);
+        assert!(eventually(ms(90_000), || has_logged(
+            joins,
+            "rebalance: received"
+        )));
+        scene.settle();
+        assert!(scene.put(second));
+        let held = call(former, |node| node.held_copy(scene.key.clone().into()));
+        assert!(held.unwrap().bytes.is_some(), "the copy has been swept");
+        scene.split(&[joins, second], Link::Drops);
+        sleep(DETECTION);
+        assert_eq!(scene.read(former), None);
+        assert!(client(former).touch(scene.key.as_bytes(), None).is_err());
+        // What a client writes on this side is no leftover.
+        assert!(scene.put(former));
+        assert!(scene.read(former).is_some());
         scene.finish();
     });
 }
@@ -261,10 +293,14 @@ impl Sides {
         }
         info!("the clients stay with {:?}", self.near);
         self.workload.use_nodes(&self.near);
+        self.keep_clients_near();
+        // A call that a far node is still working on would be a client's write on that side.
+        sleep(ms(500));
     }
 
     fn keep_clients_near(&self) {
         self.cluster.spoil(&CLIENTS, &self.far, Link::Rejects);
+        self.cluster.spoil(&self.far, &CLIENTS, Link::Rejects);
     }
 
     /// Writes values that expire during the partition, unless the near side renews or replaces them first.
@@ -325,7 +361,6 @@ impl Sides {
             let link = any(&[Link::Drops, Link::Rejects]);
             self.cluster.split(&self.far, link);
         }
-        self.keep_clients_near();
         for _ in 0..=below(4) {
             sleep(up_to(8_000));
             self.workload.rush();

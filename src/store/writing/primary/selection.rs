@@ -62,9 +62,7 @@ impl Primary {
                 batch.replies[index] = reply;
                 continue;
             }
-            if before.is_none()
-                && let Some(reply) = self.reply_if_key_may_be_elsewhere(locked.key, request)
-            {
+            if let Some(reply) = self.reply_if_key_may_be_elsewhere(locked.key, request, before) {
                 batch.replies[index] = reply;
                 continue;
             }
@@ -128,18 +126,23 @@ impl Primary {
         None
     }
 
-    /// Returns the reply to a request for a key without an entry, if the request's effect depends on the key's
-    /// value and absent members may hold that value. A plain deletion has the same effect either way.
+    /// Returns the reply to a request whose effect depends on the key's value, if absent members may hold that
+    /// value instead of `before`. A plain deletion has the same effect either way.
     fn reply_if_key_may_be_elsewhere(
         &self,
         key: Key<'_>,
         request: &WriteRequest,
+        before: Option<&Entry>,
     ) -> Option<WriteReply> {
         // A put of the legacy protocol has a condition only to keep it in order with other writes.
         if request.is_plain() || matches!(request.condition, Some(Condition::Unchanged(_))) {
             return None;
         }
-        let refusal = self.guard.check_missing().err()?;
+        let refusal = self.guard.check_entry(key, before).err()?;
+        // The deletion of an expired entry replaces no other entry, and the expiry thread would wait for it.
+        if request.is_deletion() && before.is_some_and(|it| it.has_expired(self.view.node.time())) {
+            return None;
+        }
         if self.guard.may_know_soon() {
             return Some(WriteReply::Unfinished);
         }
