@@ -512,6 +512,8 @@ struct RebalanceStatus {
      * true if it is absent.
      */
     17: optional bool holds_store,
+    /** True if the sender may have writes from another side of a network partition that are not merged yet. */
+    18: optional bool brings_writes,
 }
 
 /** The placements that an admitted node is using. A joining node adopts them. */

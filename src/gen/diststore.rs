@@ -3556,6 +3556,8 @@ pub struct RebalanceStatus {
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
   pub holds_store: Option<bool>,
+  /// True if the sender may have writes from another side of a network partition that are not merged yet.
+  pub brings_writes: Option<bool>,
 }
 
 impl RebalanceStatus {
@@ -3578,6 +3580,7 @@ impl RebalanceStatus {
       saved_in_join: saved_in_join.into(),
       feature_level: None,
       holds_store: None,
+      brings_writes: None,
     }
   }
 }
@@ -3602,6 +3605,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_15: Option<Saved> = None;
     let mut f_16: Option<i32> = None;
     let mut f_17: Option<bool> = None;
+    let mut f_18: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3683,6 +3687,10 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_bool()?;
           f_17 = Some(val);
         },
+        18 => {
+          let val = i_prot.read_bool()?;
+          f_18 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3708,6 +3716,7 @@ impl TSerializable for RebalanceStatus {
       saved_in_join: f_15,
       feature_level: f_16,
       holds_store: f_17,
+      brings_writes: f_18,
     };
     Ok(ret)
   }
@@ -3803,6 +3812,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.brings_writes {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 18))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3828,6 +3842,7 @@ impl Default for RebalanceStatus {
       saved_in_join: None,
       feature_level: Some(0),
       holds_store: Some(false),
+      brings_writes: Some(false),
     }
   }
 }

@@ -47,7 +47,9 @@ impl Rebalance {
         routing.me = me;
         routing.is_admitted = false;
         routing.reconfirmed_by = None;
-        routing.read_placement = None;
+        if let Some(former) = routing.read_placement.take() {
+            self.former_placement.get_or_insert(former);
+        }
         routing.replace_list(vec![current]);
         self.restart_phases();
     }

@@ -36,6 +36,7 @@ impl Rebalance {
             is_forced: self.is_forced(),
             feature_level: FEATURE_LEVEL,
             holds_store: self.holds_store(),
+            brings_writes: self.brings_writes(),
         }
     }
 

@@ -75,6 +75,7 @@
 mod admission;
 mod agreed;
 mod exchange;
+mod merge;
 mod outdated;
 mod restore;
 mod routing;

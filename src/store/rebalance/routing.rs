@@ -68,6 +68,8 @@ pub struct Routing {
     pub(super) has_unknown_writer: bool,
     /// Whether some member is down and may still be serving clients.
     pub(super) has_silent_members: bool,
+    /// The processes that may bring writes from another side of a network partition.
+    pub(super) merging_nodes: Vec<NodeId>,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
     /// The members that had the writes which this node has missed, if no peer has those writes.
@@ -102,6 +104,7 @@ impl Routing {
             drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
             has_silent_members: false,
+            merging_nodes: Vec::new(),
             missing: Vec::new(),
             lost_sources: Vec::new(),
             feature_levels: BTreeMap::new(),
@@ -261,13 +264,22 @@ impl Routing {
         let Some(first) = self.first_live_replica(read, key, factor) else {
             return ReadRoute::Unavailable;
         };
-        if *first != self.me {
+        if self.may_lack_writes(read) {
+            ReadRoute::Unavailable
+        } else if *first != self.me {
             ReadRoute::Remote(read.id(), first.clone())
         } else if self.may_read_at(read.id()) {
             ReadRoute::Local
         } else {
             ReadRoute::Unavailable
         }
+    }
+
+    /// Returns true if the replicas in `placement` have not copied the keys of some node that
+    /// [brings writes](super::merge) from another side of a network partition.
+    fn may_lack_writes(&self, placement: &Placement) -> bool {
+        let mut merging = self.merging_nodes.iter();
+        merging.any(|node| !placement.contains(node))
     }
 
     /// Returns the first replica of `key` in `placement`, skipping replicas that are gone.
@@ -293,6 +305,7 @@ impl Routing {
         // The peer asks this node because it considers all earlier replicas of the key gone. This node must
         // agree, or two replicas could answer for the same key at the same time.
         self.first_live_replica(placement, key, replicas) == Some(&self.me)
+            && !self.may_lack_writes(placement)
     }
 
     /// Returns true if this node's table is complete and up to date for the keys that the given placement

@@ -92,6 +92,12 @@ pub struct Rebalance {
     /// The members that continued without this node while it was out of service. Empty once it is synced again.
     pub(super) outdated_by: BTreeSet<Location>,
     pub(super) has_members_out_of_service: bool,
+    /// The members that are down and may still be serving clients.
+    pub(super) silent_members: BTreeSet<Location>,
+    /// The silent members without which this node has served since it was last settled with them.
+    pub(super) served_without: BTreeSet<Location>,
+    /// The placement by which this node read before it had to rejoin. None once it has settled again.
+    pub(super) former_placement: Option<Arc<Placement>>,
     /// What this node has saved on disk. None if it has no data directory.
     pub(super) storage: Option<DiskState>,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
@@ -130,6 +136,9 @@ impl Rebalance {
             was_synced: false,
             outdated_by: BTreeSet::new(),
             has_members_out_of_service: false,
+            silent_members: BTreeSet::new(),
+            served_without: BTreeSet::new(),
+            former_placement: None,
             storage: None,
             restored: None,
         }
@@ -146,14 +155,6 @@ impl Rebalance {
     pub fn require_stop_on_split(&mut self, stops: bool) {
         self.routing.stops_on_split = Some(stops);
         self.changes += 1;
-    }
-
-    /// Records whether some member is down and may still be serving clients.
-    pub fn set_silent_members(&mut self, has_silent_members: bool) {
-        if self.has_silent_members != has_silent_members {
-            self.routing.has_silent_members = has_silent_members;
-            self.changes += 1;
-        }
     }
 
     /// Returns a snapshot of the part of the state that requests use.

@@ -182,6 +182,8 @@ impl Rebalance {
         self.routing.has_unknown_writer =
             undrained.any(|node| self.may_have_unknown_placement(node));
         self.routing.missing = self.missing();
+        self.track_other_sides();
+        self.routing.merging_nodes = self.merging_nodes();
         self.routing.lost_sources = self.lost_sources();
         let level = |node: &NodeId| Some((node.clone(), self.statuses.get(node)?.feature_level));
         self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();
@@ -238,6 +240,7 @@ impl Rebalance {
             // this placement need this node to keep answering.
             self.routing.synced.insert(current.id());
             self.offers_all = false;
+            self.end_merge();
             self.routing.phase = Phase::Settled;
         }
     }

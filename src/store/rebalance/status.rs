@@ -60,6 +60,8 @@ pub struct RebalanceStatus {
     pub feature_level: i32,
     /// Whether the sender has keys, and does not know of any writes that it has missed.
     pub holds_store: bool,
+    /// Whether the sender may have acknowledged writes that some of the present members never saw.
+    pub brings_writes: bool,
 }
 
 /// The placement list and the cluster settings, which an admitted node sends to a joining node.

@@ -73,6 +73,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             is_forced: Some(status.is_forced),
             feature_level: Some(status.feature_level),
             holds_store: Some(status.holds_store),
+            brings_writes: Some(status.brings_writes),
         }
     }
 }
@@ -103,6 +104,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             is_forced: status.is_forced.unwrap_or(false),
             feature_level: status.feature_level.unwrap_or(0),
             holds_store: status.holds_store.unwrap_or(true),
+            brings_writes: status.brings_writes.unwrap_or(false),
         })
     }
 }

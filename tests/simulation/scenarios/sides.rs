@@ -69,6 +69,29 @@ fn a_touch_that_finds_no_value_does_not_delete_a_value_of_the_other_side() {
     });
 }
 
+#[test]
+fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
+    simulate(8, || {
+        let (scene, [one, two, alone]) = Scene::of("");
+        scene.split(&[alone], Link::Drops);
+        sleep(DETECTION);
+        let count = || {
+            client(one)
+                .increment(scene.key.as_bytes(), 1, None)
+                .unwrap()
+        };
+        let mut last = count();
+        // The lone node hears first that it was declared down, and its keys arrive late.
+        scene.spoil(&[one, two], &[alone], Link::Delays(ms(20)));
+        scene.spoil(&[alone], &[one, two], Link::DelaysCalls("pull", ms(300)));
+        for _ in 0..100 {
+            sleep(ms(50));
+            last += 1;
+            assert_eq!(count(), last);
+        }
+    });
+}
+
 /// Makes each kind of write whose result depends on the key's value, and returns the results.
 fn dependent_writes(client: &StoreClient, key: &[u8]) -> [Result<(), Error>; 5] {
     [

@@ -915,6 +915,7 @@ class RebalanceStatus(TBase):
      - feature_level: Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
+     - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
 
     """
 
@@ -936,10 +937,11 @@ class RebalanceStatus(TBase):
         'saved_in_join',
         'feature_level',
         'holds_store',
+        'brings_writes',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -957,6 +959,7 @@ class RebalanceStatus(TBase):
         self.saved_in_join = saved_in_join
         self.feature_level = feature_level
         self.holds_store = holds_store
+        self.brings_writes = brings_writes
 
 
 class PlacementHistory(TBase):
@@ -1726,6 +1729,7 @@ RebalanceStatus.thrift_spec = (
     (15, TType.STRUCT, 'saved_in_join', [Saved, None], None, ),  # 15
     (16, TType.I32, 'feature_level', None, None, ),  # 16
     (17, TType.BOOL, 'holds_store', None, None, ),  # 17
+    (18, TType.BOOL, 'brings_writes', None, None, ),  # 18
 )
 all_structs.append(PlacementHistory)
 PlacementHistory.thrift_spec = (

@@ -1,0 +1,74 @@
+//! Holds reads back while the sides of a network partition merge their keys.
+//!
+//! When a partition heals, one side's placement list prevails, and the other side's nodes join it. A joining node
+//! normally has nothing to add, so reads keep using the old replicas during the rebalance. These nodes, however, may
+//! bring acknowledged writes that the old replicas lack. An increment or a touch would then start from an outdated
+//! value, and its result would replace the acknowledged value.
+//!
+//! A node therefore tells its peers if it may bring writes. Nobody reads by a placement that lacks such a node.
+
+use std::collections::BTreeSet;
+
+use super::state::Rebalance;
+use crate::location::Location;
+use crate::store::placement::NodeId;
+
+impl Rebalance {
+    /// Records the members that are down and may still be serving clients.
+    pub fn set_silent_members(&mut self, silent: BTreeSet<Location>) {
+        if self.silent_members != silent {
+            self.routing.has_silent_members = !silent.is_empty();
+            self.silent_members = silent;
+            self.changes += 1;
+            self.advance();
+        }
+    }
+
+    /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
+    pub(super) fn end_merge(&mut self) {
+        self.served_without.clone_from(&self.silent_members);
+        self.former_placement = None;
+    }
+
+    /// Notes the silent members without which this node is taking writes.
+    pub(super) fn track_other_sides(&mut self) {
+        let read = self.read_placement.as_ref();
+        if !self.is_serving() || !read.is_some_and(|read| read.contains(&self.me)) {
+            return;
+        }
+        for member in &self.silent_members {
+            if self.routing.current().member_at(member).is_none() {
+                self.served_without.insert(member.clone());
+            }
+        }
+    }
+
+    /// Returns true if this node may have acknowledged writes that some of the present members never saw.
+    pub(super) fn brings_writes(&self) -> bool {
+        if self.stops_on_split() {
+            return false;
+        }
+        let has_returned = |member| self.current().member_at(member).is_some();
+        self.served_without.iter().any(has_returned) || self.brings_only_replicas()
+    }
+
+    /// Returns true if the placement that this node has adopted lacks so many of its former peers that it may
+    /// have no replica of some keys. This node need not have noticed the partition to have such keys.
+    fn brings_only_replicas(&self) -> bool {
+        let (Some(former), Some(read)) = (&self.former_placement, &self.read_placement) else {
+            return false;
+        };
+        let is_left_out = |node: &&NodeId| read.member_at(&node.location).is_none();
+        Some(former.members().filter(is_left_out).count()) >= self.replicas
+    }
+
+    /// Returns the processes that may bring writes, which may include this node.
+    pub(super) fn merging_nodes(&self) -> Vec<NodeId> {
+        let mut nodes = self.peers();
+        nodes.retain(|node| self.statuses.get(node).is_some_and(|it| it.brings_writes));
+        if self.brings_writes() {
+            nodes.push(self.me.clone());
+        }
+        nodes
+    }
+}
