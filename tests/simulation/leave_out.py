@@ -1,25 +1,31 @@
 #!/usr/bin/env python3
-"""Shows that the simulator finds faults, by leaving out one step of the store at a time.
+"""Checks that the simulator finds bugs: disables each rule of `steps.toml`, and expects a scenario to fail.
 
-    leave_out.py [PART...]  each step, or those with a PART in their name, must turn its scenarios red
-    leave_out.py --check    only checks that the code of each step is still there
+    leave_out.py [TEXT...]  tries every rule, or the rules whose names contain one of the texts
 
-The steps are in `steps.toml`. A copy of the crate in `target/leave_out` gets a switch for each, and is
-built once. Needs Python 3.11.
+A copy of the crate in `target/leave_out` gets a switch for each rule, and is built once. Needs Python 3.11.
 """
 
+import functools
 import json
 import os
 import re
 import subprocess
 import sys
+import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
 FOLDERS = [f"src/{name}" for name in ["store", "client", "node", "rpc", "bulk", "membership", "sys", "redis"]]
+
+# The time limit of one run of the simulator, in seconds, and the exit status of `timeout` when it is reached.
+TIME_LIMIT = 240
+TIMED_OUT = 124
 
 SWITCH = """
 fn is_left_out(step: &str) -> bool {
@@ -35,13 +41,30 @@ class Step(TypedDict):
     long: NotRequired[bool]
 
 
+@dataclass(frozen=True)
+class Scenario:
+    program: str
+    name: str
+    is_long: bool
+
+
+@dataclass(frozen=True)
+class Failure:
+    seed: int
+    message: str
+
+
+class NotFound(Exception):
+    """The scenarios of a rule do not show that the rule is needed."""
+
+
 def pattern(code: str) -> str:
     """Matches the code however it is formatted."""
     return r"\s*".join(re.escape(token) for token in re.findall(r"\w+|\S", code))
 
 
 def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
-    """The files of the library that get switches."""
+    """Returns the files in which the copy differs from the crate, with their contents."""
     sources = (path for folder in FOLDERS for path in (ROOT / folder).rglob("*.rs"))
     paths = [path for path in sources if path.name != "tests.rs"]
     files = {path: path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths}
@@ -49,14 +72,22 @@ def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
         for code, replacement in step["edits"]:
             before, expression, after = map(pattern, re.split("[«»]", code))
             wanted = re.compile(rf"{before}\s*({expression})\s*{after}")
-            found = [(path, at) for path, text in files.items() for at in wanted.finditer(text)]
+            # Searching for plain words is much faster than searching for the pattern.
+            words = re.findall(r"\w+", code)
+            likely = [path for path, text in files.items() if all(word in text for word in words)]
+            found = [(path, at) for path in likely for at in wanted.finditer(files[path])]
             if len(found) != 1:
-                sys.exit(f"{name}: the code has {len(found)} times: {code}")
+                sys.exit(f"{name}: the library must contain this once, not {len(found)} times: {code}")
             path, at = found[0]
             switch = f'(if crate::is_left_out("{name}") {{ {replacement} }} else {{ {at[1]} }})'
             files[path] = at.string[: at.start(1)] + switch + at.string[at.end(1) :]
     library = ROOT / "src/lib.rs"
-    return files | {library: "#![allow(unused_parens)]\n" + library.read_text() + SWITCH}
+    files[library] = "#![allow(unused_parens)]\n" + library.read_text() + SWITCH
+    # Cargo names its outputs by a package's features, but not by its path. Without a feature of its own, the
+    # copy would be mistaken for the crate in the target directory that they share.
+    manifest = ROOT / "Cargo.toml"
+    files[manifest] = manifest.read_text().replace("[features]\n", "[features]\nleave-out = []\n")
+    return files
 
 
 def build(changed: dict[Path, str]) -> str:
@@ -74,42 +105,99 @@ def build(changed: dict[Path, str]) -> str:
         if not copy.exists() or copy.read_bytes() != content:
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(content)
-    command = ["cargo", "test", "--no-run", "--test=simulation"]
-    built = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], cwd=COPY)
+    command = ["cargo", "test", "--no-run", "--locked", "--test=simulation", "--features=leave-out"]
+    # The copy shares the crate's dependencies, which are then not built again.
+    command += ["--target-dir", os.path.abspath(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))]
+    # Optimizing the copy would take longer than it saves, and the compiler wrapper of CI would optimize the
+    # simulator. Several codegen units keep all processors busy.
+    for setting in ["opt-level=0", "codegen-units=16"]:
+        command += ["--config", f"profile.dev.package.thrifty-p2p.{setting}"]
+    command += ["--message-format=json-render-diagnostics"]
+    built = subprocess.check_output(command, cwd=COPY, env=os.environ | {"RUSTC_WRAPPER": ""})
     programs = (json.loads(line).get("executable") for line in built.splitlines())
     return str(next(filter(None, programs)))
 
 
-def broken_promise(program: str, step: Step, left_out: str) -> str | None:
-    """Returns the message of the first failing run of the scenarios of a step, if any run fails."""
+def scenarios_by_rule(program: str, steps: dict[str, Step]) -> dict[str, list[Scenario]]:
+    """Returns the scenarios that each rule names. Exits if a rule names none."""
+    listing = subprocess.check_output([program, "--list"], text=True, timeout=TIME_LIMIT)
+    tests = re.findall(r"^(\S+): test$", listing, re.MULTILINE)
+    scenarios = {}
+    for rule, step in steps.items():
+        part, is_long = step["scenarios"], step.get("long", False)
+        scenarios[rule] = [Scenario(program, test, is_long) for test in tests if part in test]
+        if not scenarios[rule]:
+            sys.exit(f'{rule}: no scenario has "{part}" in its name; correct steps.toml')
+    return scenarios
+
+
+@functools.cache
+def first_failure(scenario: Scenario, seed: int | None, left_out: str) -> Failure | None:
+    """Runs a scenario without the rule `left_out`, with one seed or with all of its usual seeds."""
     environment = os.environ | {
         "SIMULATION_LEAVE_OUT": left_out,
-        "LONG_TESTS": "1" if step.get("long") else "",
+        "LONG_TESTS": "1" if scenario.is_long else "",
     }
-    run = subprocess.run(
-        [program, step["scenarios"]], env=environment, capture_output=True, text=True, check=False
-    )
-    broken = re.search(r"^seed \d+: BROKEN: .*", run.stdout, re.MULTILINE)
-    return broken[0] if broken else None
+    if seed is not None:
+        environment["SIMULATION_SEED"] = str(seed)
+    # Unlike the timeout of `subprocess`, this command also ends the process that runs the current seed.
+    command = ["timeout", str(TIME_LIMIT), scenario.program, "--exact", scenario.name]
+    run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    if run.returncode == TIMED_OUT:
+        raise NotFound(f"{scenario.name} did not end within {TIME_LIMIT} s")
+    broken = re.search(r"^seed (\d+): BROKEN: (.*)", run.stdout, re.MULTILINE)
+    return Failure(int(broken[1]), broken[2]) if broken else None
 
 
-def main(*parts: str) -> None:
+def find(rule: str, scenarios: list[Scenario]) -> Failure:
+    """Returns the failure of a run that passes with the rule. Raises `NotFound` if there is none."""
+    # Most scenarios fail with every seed, so the other seeds are rarely needed.
+    for seed in [0, None]:
+        for scenario in scenarios:
+            if failure := first_failure(scenario, seed, left_out=rule):
+                if first_failure(scenario, failure.seed, left_out=""):
+                    raise NotFound(f"seed {failure.seed} of {scenario.name} also fails with the rule")
+                return failure
+    raise NotFound("no scenario fails without the rule")
+
+
+def try_rules(scenarios: dict[str, list[Scenario]]) -> list[str]:
+    """Tries one rule on each processor at a time, and prints the results. Returns the missed rules."""
+    processors = os.sched_getaffinity(0)
+
+    def take_processor() -> None:
+        # The simulator runs on the first processor that it may use, so each thread needs a different one.
+        os.sched_setaffinity(0, {processors.pop()})
+
+    def try_rule(rule: str) -> tuple[Failure | NotFound, float]:
+        began = time.monotonic()
+        try:
+            return find(rule, scenarios[rule]), time.monotonic() - began
+        except NotFound as reason:
+            return reason, time.monotonic() - began
+
+    missed = []
+    with ThreadPoolExecutor(len(processors), initializer=take_processor) as pool:
+        for rule, (result, seconds) in zip(scenarios, pool.map(try_rule, scenarios), strict=True):
+            if isinstance(result, Failure):
+                print(f"{rule} ({seconds:.1f} s): seed {result.seed}: {result.message}", flush=True)
+            else:
+                print(f"{rule} ({seconds:.1f} s): NOT FOUND: {result}", flush=True)
+                missed.append(rule)
+    return missed
+
+
+def main(*texts: str) -> None:
     steps: dict[str, Step] = tomllib.loads(Path(__file__).with_name("steps.toml").read_text())
-    changed = with_switches(steps)
-    if parts == ("--check",):
-        return
-    program = build(changed)
-    chosen = {name: step for name, step in steps.items() if any(part in name for part in parts or [""])}
-    by_scenarios = {step["scenarios"]: step for step in chosen.values()}
-    red = {scenarios for scenarios, step in by_scenarios.items() if broken_promise(program, step, "")}
-    found = 0
-    for name, step in chosen.items():
-        is_red = step["scenarios"] in red
-        broken = None if is_red else broken_promise(program, step, name)
-        found += broken is not None
-        print(f"{name}: {broken or ('RED WITH IT TOO' if is_red else 'NOT FOUND')}", flush=True)
-    print(f"{found} of {len(chosen)} found")
-    sys.exit(found < len(chosen))
+    for text in texts:
+        if not any(text in rule for rule in steps):
+            sys.exit(f'no rule in steps.toml has "{text}" in its name')
+    chosen = {rule: step for rule, step in steps.items() if any(text in rule for text in texts or [""])}
+    program = build(with_switches(steps))
+    missed = try_rules(scenarios_by_rule(program, chosen))
+    print(f"{len(chosen) - len(missed)} of {len(chosen)} found")
+    if missed:
+        sys.exit("not found:\n  " + "\n  ".join(missed))
 
 
 if __name__ == "__main__":
