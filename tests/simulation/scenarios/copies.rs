@@ -158,6 +158,24 @@ fn copies_that_arrive_after_the_death_of_their_primary_change_nothing() {
 }
 
 #[test]
+fn a_replicated_write_that_arrives_after_a_newer_one_does_not_replace_it() {
+    simulate(2, || {
+        let (scene, [primary, next]) = Scene::of("");
+        scene.spoil(&[primary], &[next], DelaysCalls("replicate", ms(5_000)));
+        scene.begin(&[primary], Judge::put);
+        next_call("replicate");
+        // The primary sends the write again, while its first message is still on the way.
+        scene.heal();
+        scene.wait_for_calls();
+        assert!(scene.put(primary));
+        scene.write_neighbor(primary);
+        sleep(ms(5_000));
+        scene.kill(primary);
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_value_that_has_expired_is_not_read_and_does_not_come_back_at_the_next_primary() {
     simulate(3, || {
         let (scene, [dies, next, _]) = Scene::of("");
