@@ -16,6 +16,8 @@ use crate::scene::NO_PULLS;
 use crate::story::has_logged;
 
 const FULL: &str = "the memory for keys and values is full";
+/// This many consecutive write ids visit every shard of the result cache: 16 shards, with four ids in a row each.
+const SHARD_CYCLE: usize = 64;
 
 fn assert_refused(result: Result<impl Debug, Error>, words: &str) {
     let reason = result.unwrap_err().to_string();
@@ -90,10 +92,11 @@ fn a_value_without_room_at_one_owner_is_refused_and_the_old_value_stays() {
 
 #[test]
 fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
-    simulate(1, || {
+    simulate(2, || {
         let mut cluster = Cluster::of(1, "");
-        // Every sixteenth id is in one shard, which these fill.
-        let nth = |n: usize| write(16 * n as i64, &(n % 8192).to_string(), Some(b"old"), None);
+        // These ids all belong to one shard, and fill it.
+        let id = |n: usize| (n * SHARD_CYCLE) as i64;
+        let nth = |n: usize| write(id(n), &(n % 8192).to_string(), Some(b"old"), None);
         // A batch starts every 30 ms. Side by side they lose less time to preemption.
         parallel_map(&Vec::from_iter(0..128), 16, |batch: &usize| {
             sleep(ms(30 * *batch as u64).saturating_sub(now()));
@@ -102,7 +105,15 @@ fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
         });
         sleep(ms(100));
         let client = client(1);
-        (0..64).for_each(|_| client.put(b"0", b"new").unwrap());
+        (0..SHARD_CYCLE).for_each(|_| client.put(b"0", b"new").unwrap());
+        // A joining primary asks this node for each write.
+        cluster.spoil(&[2], &[1], NO_PULLS);
+        cluster.start(2);
+        sleep(ms(500));
+        let (key, began) = (their_keys(1).remove(0), now());
+        (0..SHARD_CYCLE).for_each(|_| client.put(key.as_bytes(), b"new").unwrap());
+        assert!(now() - began < ms(3_000), "took {:?}", now() - began);
+        cluster.leave(2);
         // Any of the first batch may be the one that is forgotten.
         let keys = Vec::from_iter((0..512).map(|n| n.to_string().into_bytes()));
         let versions = || call(1, |node| node.fetch_many(keys.clone())).unwrap();
@@ -112,14 +123,6 @@ fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
             _ = call(1, |node| node.write_many((0..512).map(nth).collect()));
         }
         assert_eq!(versions(), before);
-        // A joining primary asks this node for each write.
-        cluster.spoil(&[2], &[1], NO_PULLS);
-        cluster.start(2);
-        sleep(ms(500));
-        let (key, began) = (their_keys(1).remove(0), now());
-        (0..16).for_each(|_| client.put(key.as_bytes(), b"new").unwrap());
-        assert!(now() - began < ms(3_000), "took {:?}", now() - began);
-        cluster.leave(2);
         // A write that does not tell its start is no older than any attempt.
         sleep(ms(17_000));
         assert_eq!(attempt(1, [nth(70_000)])[0].refused, None);
