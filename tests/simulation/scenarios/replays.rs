@@ -104,6 +104,8 @@ fn a_late_replay_tells_no_new_owner_of_a_write_that_was_skipped() {
     simulate(4, || {
         let (mut scene, [joins, hosts @ ..]) = Scene::before_join::<5>("");
         let ((writer, before), next) = (orphan(&scene, hosts), client(hosts[1]));
+        // The replay must begin before the write is skipped, or it would not begin at all.
+        assert!((0..100).any(|_| next_call("replicate") == (hosts[2], hosts[1])));
         scene.judge.swap(&next, &scene.key, Some(&before)).unwrap();
         scene.spoil(&[joins], &hosts, NO_PULLS);
         scene.start(joins);
