@@ -30,6 +30,20 @@ fn a_client_keeps_to_its_network_when_a_node_starts_another() {
 }
 
 #[test]
+fn a_write_reaches_another_node_in_time_when_the_first_one_answers_only_probes() {
+    simulate(2, || {
+        let (scene, [silent, next, _]) = Scene::of("");
+        // The client does not leave the node early, so the first attempt takes its whole timeout.
+        scene.spoil(&[CLIENT], &[silent], DelaysCalls("write_many", ms(60_000)));
+        scene.begin(&[silent, next], |judge, at, key| {
+            judge.put(at, key).unwrap()
+        });
+        scene.wait_for_calls();
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_write_has_time_for_another_node_when_the_first_one_hangs() {
     simulate(1, || {
         let (scene, [hangs, next, _]) = Scene::of("");
