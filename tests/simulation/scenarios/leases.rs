@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use crate::cluster::{Cluster, client, stats};
+use crate::judge::Judge;
 use crate::kernel::Link::{self, DelaysCalls, Drops};
 use crate::kernel::{Host, any, below, ms, now, sleep, up_to, wait_for_call};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{Scene, next_call};
+use crate::scene::{NO_COPIES, Scene, next_call};
 use crate::workload::Workload;
 
 const STOP: &str = "--on-split stop";
@@ -50,6 +51,23 @@ fn a_node_that_only_the_others_do_not_reach_is_dropped_when_its_lease_is_over() 
         }
         assert!(scene.put(next));
         assert_eq!(scene.read(cut), None);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_removed_primary_that_returns_rolls_back_no_write_that_the_others_have_committed() {
+    simulate(2, || {
+        let (scene, [primary, next, last]) = Scene::of(STOP);
+        let before = scene.read(primary);
+        scene.spoil(&[primary], &[last], NO_COPIES);
+        scene.begin(&[primary], Judge::put);
+        next_call("replicate");
+        sleep(ms(100));
+        // The others replay the write, while the primary gives up on it at its deadline.
+        scene.split(&[primary], Drops);
+        sleep(ms(16_000));
+        assert_ne!(scene.read(next).unwrap(), before.unwrap());
         scene.finish();
     });
 }
