@@ -2,12 +2,17 @@
 
 use std::fs;
 
-use crate::cluster::{Cluster, client, location, stats};
-use crate::judge::Judge;
+use thrifty_p2p::diststore::TStoreSyncClient;
+
+use super::updates::process;
+use crate::attempts::write;
+use crate::cluster::{Cluster, call, client, location, stats};
+use crate::judge::{Judge, bytes_of};
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{
-    self, Health, Host, any, below, eventually, ms, one_in, sleep, up_to, wait_for_call,
+    self, Health, Host, any, below, eventually, ms, now, one_in, sleep, up_to, wait_for_call,
 };
+use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, Scene, next_call};
 use crate::story::has_logged;
@@ -183,14 +188,17 @@ fn old_directories_wait_for_the_members_of_the_newest_one_among_them() {
 fn the_last_of_several_writes_in_one_batch_is_on_the_disk_of_an_owner() {
     simulate(2, || {
         let (mut scene, [primary, owner]) = Scene::of("--data");
-        scene.set_disk(primary, Health::Stalled);
-        for _ in 0..4 {
-            scene.begin(&[primary], Judge::put);
-            sleep(ms(100));
-        }
-        scene.set_disk(primary, Health::Good);
-        scene.wait_for_calls();
-        scene.read(primary);
+        // Only the writes of one call are replicated together, and so reach the owner's disk together.
+        let (start, values) = (now(), [(); 3].map(|()| scene.judge.new_value()));
+        let put = |value| write(value as i64, &scene.key, Some(&bytes_of(value)), None);
+        let generation = process(primary, primary).generation.unwrap();
+        let writes = values.map(put).into();
+        call(primary, |node| node.write_as_primary(writes, generation)).unwrap();
+        let last = values[2];
+        scene
+            .judge
+            .record(&scene.key, start, Kind::Write(last), true);
+        assert_eq!(scene.read(primary), Some(Some(last)));
         scene.cut_power(primary);
         scene.cut_power(owner);
         scene.start_with(owner, "--force-bootstrap");

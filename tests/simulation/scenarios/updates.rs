@@ -28,7 +28,7 @@ fn send(host: Host, update: Update) -> WriteResult {
 }
 
 /// Returns the id of the process on `host`, as the node on `asked` knows it.
-fn process(asked: Host, host: Host) -> wire::NodeId {
+pub fn process(asked: Host, host: Host) -> wire::NodeId {
     let members = call(asked, |node| node.topology()).unwrap().members;
     let is_there = |member: &wire::NodeId| member.location == Some((&location(host)).into());
     members.unwrap().into_iter().find(is_there).unwrap()
