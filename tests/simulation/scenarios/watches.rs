@@ -178,6 +178,8 @@ fn a_prefix_watcher_finds_a_change_whose_hint_died_with_its_node() {
         assert!(scene.put(primary));
         sleep(AT_ONCE);
         scene.delete(primary);
+        // The replicas learn that the deletion is committed. Otherwise their replay would yield a new hint.
+        scene.write_neighbor(primary);
         scene.kill(primary);
         watcher.assert_learns(&scene.key, next, ms(6_000));
     });
