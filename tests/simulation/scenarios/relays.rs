@@ -58,7 +58,7 @@ fn a_decision_in_a_large_cluster_adds_few_reports_to_the_regular_ones() {
         sleep(CALM);
         cluster.interrupt(12);
         let (reports, pairs) = (reports_per_second(), 12 * 11);
-        assert!(reports < 6 * pairs, "{reports} reports");
+        assert!(reports < 4 * pairs, "{reports} reports");
         cluster.settle();
     });
 }
