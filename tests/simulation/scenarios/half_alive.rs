@@ -11,13 +11,15 @@ use thrifty_p2p::node::Node;
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::defect::Defect;
+use crate::judge::Judge;
 use crate::kernel::NetworkFault::{Bandwidth, ClosedPort, LostAddress, NoOutgoing, PacketSize};
 use crate::kernel::{
     self, Firewall, Host, Link, ProcessorFault, address_of, any, eventually, ms, now, sleep, up_to,
 };
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::Scene;
 use crate::story::{has_logged, hosts_that_logged};
 use crate::workload::Workload;
 
@@ -183,6 +185,21 @@ fn a_node_whose_calls_are_all_rejected_declares_no_healthy_node_down() {
 }
 
 #[test]
+fn a_primary_whose_replicas_all_refuse_its_calls_waits_for_them_to_call_it() {
+    simulate(4, || {
+        let (scene, [primary, ..]) = Scene::of::<3>("");
+        sleep(ms(3_000));
+        // The write calls both replicas at once, before either happens to call the primary.
+        Defect::Network(NoOutgoing(Firewall::Rejects)).inflict(&scene, primary);
+        scene.begin(&[primary], Judge::put);
+        sleep(ms(3_000));
+        assert!(!has_logged(primary, "it is down"));
+        Defect::repair(&scene, primary);
+        scene.finish();
+    });
+}
+
+#[test]
 fn the_others_go_on_when_a_node_loses_its_address() {
     long_test!();
     assert_survives(
@@ -195,6 +212,19 @@ fn the_others_go_on_when_a_node_loses_its_address() {
 #[test]
 fn the_others_go_on_when_a_node_has_a_slow_disk() {
     assert_survives(SLOW_DISK, "--data", &["its disk syncs take"]);
+}
+
+#[test]
+fn a_faulty_node_that_no_verdict_reaches_asks_for_its_own() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, &format!("{mode} --data"));
+        // Nobody suspects a node for its disk, so it has no reason of its own to ask.
+        let no_verdicts = Link::DelaysCalls("health_verdict", ms(1_000_000));
+        trial.cluster.split(&[trial.bad], no_verdicts);
+        trial.take_out(SLOW_DISK);
+        trial.finish();
+    });
 }
 
 #[test]
@@ -421,6 +451,24 @@ fn the_others_go_on_when_all_links_of_a_node_become_slow() {
     in_both_modes(|mode, nodes| {
         let mut trial = Trial::start(nodes, mode);
         trial.assert_recovery_from(|cluster, bad| cluster.split(&[bad], Link::Delays(ms(120))));
+        assert_eq!(hosts_that_logged(WITHDRAWAL), [trial.bad]);
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_node_that_returns_with_slow_links_is_not_mistaken_for_a_distant_one() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, mode);
+        // The others measure the node's distance, and then declare it down.
+        sleep(ms(5_000));
+        trial.cluster.stop(trial.bad);
+        sleep(ms(10_000));
+        assert_eq!(ring_at(trial.healthy[0]), locations(&trial.healthy));
+        trial.cluster.split(&[trial.bad], Link::Delays(ms(120)));
+        trial.cluster.resume(trial.bad);
+        trial.keep_busy();
         assert_eq!(hosts_that_logged(WITHDRAWAL), [trial.bad]);
         trial.finish();
     });
