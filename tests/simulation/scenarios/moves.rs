@@ -93,7 +93,7 @@ fn a_write_in_progress_reaches_a_joining_node() {
 
 #[test]
 fn the_keys_of_a_leaving_node_that_dies_come_from_the_next_owner() {
-    simulate(2, || {
+    simulate(8, || {
         let (scene, [leaves, next, new]) = Scene::of("--replicas 2");
         scene.spoil(&[new], &[leaves], NO_PULLS);
         scene.interrupt(leaves);

@@ -79,7 +79,8 @@ fn a_restart_of_all_nodes_changes_the_replicas_and_the_partition_mode() {
 
 #[test]
 fn a_node_that_has_gone_on_alone_knows_that_after_a_power_cut() {
-    simulate(4, || {
+    // The seed decides what the power cut does to the bytes and the renames that were not synced.
+    simulate(16, || {
         let (mut scene, [first, last]) = Scene::of("--data");
         scene.kill(first);
         scene.settle();
@@ -91,7 +92,7 @@ fn a_node_that_has_gone_on_alone_knows_that_after_a_power_cut() {
 
 #[test]
 fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
-    simulate_seeds(6, |seed| {
+    simulate_seeds(12, |seed| {
         let options = any(&["", "--replicas 1", "--replicas 1 --on-split stop"]);
         let (mut scene, [joins, old]) = Scene::before_join(&format!("--data {options}"));
         scene.start(joins);

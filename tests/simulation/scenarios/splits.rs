@@ -268,7 +268,7 @@ fn after_most_members_have_lost_their_memory_only_an_operator_goes_on() {
 
 #[test]
 fn a_network_starts_again_from_most_of_its_disks_or_by_force_from_one() {
-    simulate_seeds(3, |seed| {
+    simulate_seeds(9, |seed| {
         let (mut cluster, workload) = loaded(3, "--data");
         let end = [Cluster::cut_power, Cluster::interrupt, Cluster::cut_power][seed as usize % 3];
         (1..=3).for_each(|host| end(&cluster, host));
