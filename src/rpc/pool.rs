@@ -172,6 +172,8 @@ impl<C> Pool<C> {
     pub fn close_all(&self, location: &Location) {
         let closed = self.connections.lock().remove(location);
         for (stream, _) in closed.map(|closed| closed.busy).unwrap_or_default() {
+            // An unsent write would otherwise arrive when a partition heals, and run again on the other side.
+            reset_on_close(&stream);
             // It may be closed already.
             let _ = stream.shutdown(Shutdown::Both);
         }

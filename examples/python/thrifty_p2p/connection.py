@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import socket
 import ssl
+import struct
 import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from thrift.protocol.TBinaryProtocol import TBinaryProtocolAccelerated
@@ -204,3 +206,12 @@ class Connection:
     def close(self) -> None:
         """Closes the socket without sending anything, so a forked child does not disturb its parent."""
         self._stream.socket.close()
+
+    def abort(self) -> None:
+        """Closes the socket after a failed call, and discards what it has not sent.
+
+        The kernel would otherwise deliver an abandoned write when a network partition heals.
+        """
+        with suppress(OSError):  # the socket may be closed already
+            self._stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.close()

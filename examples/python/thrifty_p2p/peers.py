@@ -133,8 +133,11 @@ class Peers:
             connection = self._take(name, max(timeout, PAUSE), should_leave)
             try:
                 result = body(connection)
-            except BaseException:  # ctrl-C too: the next call would mistake a late reply for its own
+            except ttypes.Refused:
                 connection.close()
+                raise
+            except BaseException:  # ctrl-C too: the next call would mistake a late reply for its own
+                connection.abort()
                 raise
         except ttypes.Refused as e:
             kind = refusal_kind(e.kind, e.reason or "")
