@@ -77,7 +77,7 @@ fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
     simulate_seeds(2, |seed| {
         let cluster = with_outdated_node(MODES[seed as usize % 2]);
         cluster.leave(1);
-        Defect::Network(NetworkFault::LostAddress).inflict(&cluster, OUT);
+        cluster.stop(OUT);
         cluster.interrupt(2);
         assert_eq!(cluster.wait_for_end(2), 4);
     });

@@ -92,6 +92,45 @@ fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
     });
 }
 
+#[test]
+fn the_keys_of_a_side_that_has_not_noticed_a_partition_are_not_missing_afterwards() {
+    simulate(4, || {
+        let (scene, [one, two, alone]) = Scene::of("--replicas 2");
+        // The two replicas hang, so they declare nobody down.
+        scene.stop(one);
+        scene.stop(two);
+        sleep(DETECTION + ms(5_000));
+        scene.spoil(&[alone], &[one, two], Link::DelaysCalls("pull", ms(900)));
+        scene.resume(one);
+        scene.resume(two);
+        for _ in 0..100 {
+            sleep(ms(20));
+            scene.begin(&[any(&[one, two])], Judge::read);
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_forwarded_write_that_was_stuck_in_a_partition_does_not_run_again_when_it_heals() {
+    simulate(4, || {
+        let (scene, [primary, one, _]) = Scene::of("");
+        assert!(scene.put(one));
+        scene.split(&[primary], Link::Drops);
+        // Two waiting calls make each side declare the other side down, while the write is still unsent.
+        scene.begin(&[primary], |_, client, _| client.put(b"alone", b""));
+        scene.begin(&[one], Judge::read);
+        sleep(ms(1_500));
+        assert!(scene.put(one));
+        assert!(scene.put(one));
+        sleep(ms(2_000));
+        // Packets now reach the primary, but it does not learn yet that it was declared down.
+        scene.spoil(&[one], &[primary], Link::Delays(ms(0)));
+        sleep(ms(4_000));
+        scene.finish();
+    });
+}
+
 /// Makes each kind of write whose result depends on the key's value, and returns the results.
 fn dependent_writes(client: &StoreClient, key: &[u8]) -> [Result<(), Error>; 5] {
     [
@@ -255,6 +294,28 @@ fn a_touch_that_is_told_no_value_cancels_its_earlier_attempt() {
         scene.kill(dies);
         scene.wait_for_calls();
         scene.resume(hangs);
+        scene.settle();
+        assert_eq!(client(next).get(key).unwrap(), None);
+    });
+}
+
+#[test]
+fn with_a_quorum_an_expiry_cancels_a_renewal_that_only_a_hanging_replica_holds() {
+    simulate(1, || {
+        let (scene, [dies, next, hangs, ..]) = Scene::of::<5>("--on-split stop");
+        let key = scene.key.as_bytes();
+        client(dies).put_expiring(key, b"1", ms(200), None).unwrap();
+        scene.write_neighbor(dies);
+        scene.spoil(&[dies], &[next], NO_COPIES);
+        scene.begin(&[dies], |_, client, key| client.touch(key.as_bytes(), None));
+        next_call("replicate");
+        sleep(ms(100));
+        scene.stop(hangs);
+        scene.kill(dies);
+        sleep(DETECTION);
+        assert_eq!(client(next).get(key).unwrap(), None);
+        scene.resume(hangs);
+        sleep(ms(3_000));
         scene.settle();
         assert_eq!(client(next).get(key).unwrap(), None);
     });
