@@ -12,10 +12,15 @@ const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 const OUT: Host = 3;
 
 /// Returns a cluster of three in which the node `OUT` is out of service, and has missed a write and a deletion.
-fn with_outdated_node(options: &str) -> Cluster {
-    let cluster = Cluster::of(3, options);
+/// It got the old values by a rebalance if the cluster `began_with` two nodes, and as pending writes otherwise.
+fn with_outdated_node(options: &str, began_with: Host) -> Cluster {
+    let mut cluster = Cluster::of(began_with, options);
     for key in ["kept", "changed", "deleted"] {
         client(1).put(key.as_bytes(), b"old").unwrap();
+    }
+    if began_with < OUT {
+        cluster.start(OUT);
+        cluster.settle();
     }
     Defect::Network(NetworkFault::ClosedPort(Firewall::Drops)).inflict(&cluster, OUT);
     let is_out = eventually(ms(30_000), || {
@@ -53,7 +58,7 @@ fn assert_nobody_serves(cluster: &Cluster) {
 fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
     simulate_seeds(8, |seed| {
         let disk = ["", "--data"][seed as usize / 4];
-        let mut cluster = with_outdated_node(&format!("{} {disk}", MODES[seed as usize % 2]));
+        let mut cluster = with_outdated_node(&format!("{} {disk}", MODES[seed as usize % 2]), 3);
         Defect::repair(&cluster, OUT);
         if seed / 2 % 2 == 0 {
             cluster.leave(1);
@@ -75,7 +80,7 @@ fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
 #[test]
 fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
     simulate_seeds(2, |seed| {
-        let cluster = with_outdated_node(MODES[seed as usize % 2]);
+        let cluster = with_outdated_node(MODES[seed as usize % 2], 3);
         cluster.leave(1);
         cluster.stop(OUT);
         cluster.interrupt(2);
@@ -86,11 +91,12 @@ fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
 #[test]
 fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides() {
     simulate_seeds(8, |seed| {
-        let mut cluster = with_outdated_node(MODES[seed as usize % 2]);
+        // Otherwise the empty nodes meet each other while the node is still faulty.
+        let is_repaired_first = seed / 2 % 2 == 0;
+        let began_with = if is_repaired_first { 2 } else { 3 };
+        let mut cluster = with_outdated_node(MODES[seed as usize % 2], began_with);
         cluster.kill(1);
         cluster.kill(2);
-        // While the node is still faulty, the empty nodes meet each other before it returns.
-        let is_repaired_first = seed / 2 % 2 == 0;
         if is_repaired_first {
             Defect::repair(&cluster, OUT);
         }
@@ -119,7 +125,7 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
 #[test]
 fn a_node_that_has_missed_writes_gets_them_from_members_that_restart_from_disk() {
     simulate_seeds(4, |seed| {
-        let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]));
+        let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]), 3);
         cluster.kill(1);
         cluster.kill(2);
         Defect::repair(&cluster, OUT);

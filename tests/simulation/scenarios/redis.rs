@@ -168,5 +168,7 @@ fn exec_notices_that_a_watched_missing_key_was_created_and_deleted_while_it_ran(
             other.call("SET k 2");
             other.call("DEL k");
         });
+        let undisturbed = redis.pipeline(&["WATCH k", "MULTI", "SET k 1", "EXEC"]);
+        assert_eq!(undisturbed[3], "[+OK]");
     });
 }

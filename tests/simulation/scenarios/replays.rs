@@ -177,7 +177,7 @@ fn a_plain_put_skips_a_write_only_if_it_is_undone() {
 
 #[test]
 fn a_write_is_made_by_its_retry_if_only_the_node_that_replays_it_has_seen_it_skipped() {
-    simulate(1, || {
+    simulate(6, || {
         let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(2_000));
@@ -224,7 +224,7 @@ fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
 
 #[test]
 fn a_replay_that_meets_a_conditional_write_is_not_read_before_it() {
-    simulate_seeds(2, |seed| {
+    simulate_seeds(8, |seed| {
         let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(500));

@@ -25,6 +25,12 @@ const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 const DETECTION: Duration = ms(9_000);
 const HOUR: Duration = ms(3_600_000);
 
+/// Waits until a node that has lost all other members takes writes by itself.
+fn wait_until_it_serves(host: Host) {
+    let serves = || client(host).put(b"alone", b"").is_ok();
+    assert!(eventually(ms(60_000), serves));
+}
+
 #[test]
 fn a_side_without_writers_does_not_expire_a_value_that_the_other_side_has_kept() {
     simulate_seeds(12, |seed| {
@@ -74,16 +80,16 @@ fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
     simulate(8, || {
         let (scene, [one, two, alone]) = Scene::of("");
         scene.split(&[alone], Link::Drops);
-        sleep(DETECTION);
+        wait_until_it_serves(alone);
         let count = || {
             client(one)
                 .increment(scene.key.as_bytes(), 1, None)
                 .unwrap()
         };
         let mut last = count();
-        // The lone node hears first that it was declared down, and its keys arrive late.
-        scene.spoil(&[one, two], &[alone], Link::Delays(ms(20)));
-        scene.spoil(&[alone], &[one, two], Link::DelaysCalls("pull", ms(300)));
+        // The lone node usually hears first that it was declared down, and settles before the others join it.
+        scene.spoil(&[alone], &[one, two], Link::Delays(ms(20)));
+        scene.spoil(&[one, two], &[alone], Link::DelaysCalls("pull", ms(300)));
         for _ in 0..100 {
             sleep(ms(50));
             last += 1;
@@ -99,7 +105,7 @@ fn the_keys_of_a_side_that_has_not_noticed_a_partition_are_not_missing_afterward
         // The two replicas hang, so they declare nobody down.
         scene.stop(one);
         scene.stop(two);
-        sleep(DETECTION + ms(5_000));
+        wait_until_it_serves(alone);
         scene.spoil(&[alone], &[one, two], Link::DelaysCalls("pull", ms(900)));
         scene.resume(one);
         scene.resume(two);
@@ -268,6 +274,7 @@ fn a_value_is_not_missing_while_a_dead_primarys_renewal_can_still_take_effect() 
         sleep(ms(6_000));
         let first = client(next).get(key);
         scene.heal();
+        sleep(ms(3_000));
         scene.settle();
         let second = client(next).get(key).unwrap();
         assert!(

@@ -109,12 +109,13 @@ fn increments_of_many_clients_share_their_rounds_of_replication() {
     simulate(1, || {
         let (scene, [primary, other]) = Scene::of("");
         let rings = [(); 12].map(|()| RingClient::connect(&location(other)).unwrap());
-        scene.spoil(&[primary], &[other], DelaysCalls("replicate", ms(10)));
+        scene.spoil(&[primary], &[other], DelaysCalls("replicate", ms(50)));
         let start = now();
         let mut numbers = parallel_map(&rings, rings.len(), |ring| {
             ring.increment(scene.key.as_bytes(), 1, None).unwrap()
         });
-        assert!(now() - start < ms(60), "{:?}", now() - start);
+        // Twelve rounds would take twice as long. A round is longer than the lateness of any single packet.
+        assert!(now() - start < ms(300), "{:?}", now() - start);
         numbers.sort_unstable();
         assert_eq!(numbers, Vec::from_iter(2..14));
     });
