@@ -77,7 +77,7 @@ fn a_touch_that_finds_no_value_does_not_delete_a_value_of_the_other_side() {
 
 #[test]
 fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
-    simulate(8, || {
+    simulate(16, || {
         let (scene, [one, two, alone]) = Scene::of("");
         scene.split(&[alone], Link::Drops);
         wait_until_it_serves(alone);
@@ -87,13 +87,14 @@ fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
                 .unwrap()
         };
         let mut last = count();
-        // The lone node usually hears first that it was declared down, and settles before the others join it.
+        // The lone node may hear first that it was declared down, and settle before the others join it.
         scene.spoil(&[alone], &[one, two], Link::Delays(ms(20)));
         scene.spoil(&[one, two], &[alone], Link::DelaysCalls("pull", ms(300)));
         for _ in 0..100 {
             sleep(ms(50));
             last += 1;
             assert_eq!(count(), last);
+            scene.write_neighbor(one);
         }
     });
 }
