@@ -286,24 +286,22 @@ fn a_value_is_not_missing_while_a_dead_primarys_renewal_can_still_take_effect() 
 }
 
 #[test]
-fn a_touch_that_is_told_no_value_cancels_its_earlier_attempt() {
+fn a_touch_that_is_retried_across_a_partition_does_not_delete_a_value_of_the_other_side() {
     simulate(2, || {
-        let (scene, [dies, next, hangs, _]) = Scene::of("");
+        let (scene, [primary, _, alone]) = Scene::of("");
         let key = scene.key.as_bytes();
-        client(dies).put_expiring(key, b"1", ms(200), None).unwrap();
-        scene.write_neighbor(dies);
-        scene.spoil(&[dies], &[next], NO_COPIES);
-        scene.begin(&[next], |_, client, key| {
-            assert!(!client.touch(key.as_bytes(), None).unwrap());
+        client(alone)
+            .put_expiring(key, b"1", ms(500), None)
+            .unwrap();
+        scene.split(&[alone], Link::Drops);
+        scene.begin(&[alone], |_, client, key| {
+            client.touch(key.as_bytes(), None)
         });
-        next_call("replicate");
-        sleep(ms(100));
-        scene.stop(hangs);
-        scene.kill(dies);
+        client(primary).put(key, b"2").unwrap();
         scene.wait_for_calls();
-        scene.resume(hangs);
+        scene.heal();
         scene.settle();
-        assert_eq!(client(next).get(key).unwrap(), None);
+        assert_eq!(client(alone).get(key).unwrap().unwrap(), b"2");
     });
 }
 

@@ -170,12 +170,8 @@ impl Primary {
         if self.view.routing().stops_on_split() {
             return false;
         }
-        match request.update {
-            // A retry has to cancel its own earlier attempt, which may have found the value unexpired.
-            Some(Update::Touch) => !request.is_retry,
-            Some(Update::Increment(_) | Update::KeepTtl) => false,
-            None => request.is_deletion() && request.condition.is_some(),
-        }
+        request.update == Some(Update::Touch)
+            || (request.is_deletion() && request.condition.is_some())
     }
 
     /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is
