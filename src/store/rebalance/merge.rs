@@ -6,8 +6,10 @@
 //! value, and its result would replace the acknowledged value.
 //!
 //! A node therefore tells its peers if it may bring writes. Nobody reads by a placement that lacks such a node.
+//! A side without writers brings nothing, and holds nobody up.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::Rebalance;
 use crate::location::Location;
@@ -28,6 +30,9 @@ impl Rebalance {
     pub(super) fn end_merge(&mut self) {
         self.served_without.clone_from(&self.silent_members);
         self.former_placement = None;
+        if self.silent_members.is_empty() {
+            self.has_written_apart.store(false, SeqCst);
+        }
     }
 
     /// Notes the silent members without which this node is taking writes.
@@ -49,7 +54,8 @@ impl Rebalance {
             return false;
         }
         let has_returned = |member| self.current().member_at(member).is_some();
-        self.served_without.iter().any(has_returned) || self.brings_only_replicas()
+        let has_written = self.has_written_apart.load(SeqCst);
+        (has_written && self.served_without.iter().any(has_returned)) || self.brings_only_replicas()
     }
 
     /// Returns true if the placement that this node has adopted lacks so many of its former peers that it may

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::fence;
+use std::sync::atomic::{AtomicBool, fence};
 
 use super::Phase;
 use super::sequence::WriteSequence;
@@ -68,6 +68,8 @@ pub struct Routing {
     pub(super) has_unknown_writer: bool,
     /// Whether some member is down and may still be serving clients.
     pub(super) has_silent_members: bool,
+    /// Whether this node has stored a client's write while some member was silent. All snapshots share it.
+    pub(super) has_written_apart: Arc<AtomicBool>,
     /// The processes that may bring writes from another side of a network partition.
     pub(super) merging_nodes: Vec<NodeId>,
     /// The members that this node is waiting for before the cluster can be restored from disk.
@@ -104,6 +106,7 @@ impl Routing {
             drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
             has_silent_members: false,
+            has_written_apart: Arc::default(),
             merging_nodes: Vec::new(),
             missing: Vec::new(),
             lost_sources: Vec::new(),
@@ -157,6 +160,13 @@ impl Routing {
     /// Returns true if clients may be writing on another side of a network partition.
     pub fn may_have_other_side(&self) -> bool {
         self.has_silent_members && !self.stops_on_split()
+    }
+
+    /// Records that this node is storing a client's write, which another side may lack.
+    pub fn note_clients_write(&self) {
+        if self.may_have_other_side() && !self.has_written_apart.load(SeqCst) {
+            self.has_written_apart.store(true, SeqCst);
+        }
     }
 
     /// Returns true if the members are chosen by consensus.

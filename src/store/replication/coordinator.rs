@@ -285,7 +285,8 @@ impl Coordinator {
             let skipped = self.dedup.skipped(key, replaces, own_version, last.version);
             self.dedup.forget(skipped.as_slice());
             self.storage.table.apply(key, last.clone());
-            if writes.are_clients_changes() {
+            if writes.are_from_clients() {
+                self.view.routing().note_clients_write();
                 self.losses.on_committed(last.version);
             }
         }

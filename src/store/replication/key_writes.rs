@@ -463,9 +463,9 @@ impl KeyWrites {
         }
     }
 
-    /// Returns true if these are new writes that change what a client can read, or that a client has made
-    /// unconditionally. Only such writes are sure to have versions from the clock.
-    pub(super) fn are_clients_changes(&self) -> bool {
+    /// Returns true if these are clients' writes. A replay, a rollback and a tombstone that only confirms that the key
+    /// has no value are the store's own.
+    pub(super) fn are_from_clients(&self) -> bool {
         let State::Writing { is_conditional, .. } = self.state else {
             return false;
         };

@@ -95,6 +95,14 @@ impl ReplicaReceiver {
             *self.stale_write_at.lock() = Some(Instant::now());
         }
 
+        // The primary notes this too, but it may be gone by the time that a partition heals.
+        let is_from_client = |write: &wire::Copy| {
+            write.must_keep != Some(true) && (write.value.is_some() || write.existed == Some(true))
+        };
+        if writes.iter().any(is_from_client) {
+            self.view.routing().note_clients_write();
+        }
+
         let mut changes = Vec::new();
         let mut skipped = Vec::new();
         let mut rejections = Vec::new();

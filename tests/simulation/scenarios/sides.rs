@@ -5,13 +5,17 @@ use std::time::Duration;
 
 use log::info;
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{Copy, TStoreSyncClient};
+use thrifty_p2p::diststore::{Copy, Phase, TStoreSyncClient};
 use thrifty_p2p::error::Error;
+use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::store::versions::next_version;
 
-use crate::cluster::{Cluster, call, client, location};
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::{Judge, value_of};
-use crate::kernel::{Health, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to};
+use crate::kernel::{
+    self, Firewall, Health, Host, Link, NetworkFault, any, below, eventually, ms, now, one_in,
+    sleep, up_to,
+};
 use crate::linearizable::Kind;
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
@@ -25,10 +29,31 @@ const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 const DETECTION: Duration = ms(9_000);
 const HOUR: Duration = ms(3_600_000);
 
-/// Waits until a node that has lost all other members takes writes by itself.
+/// Waits until a node that has lost all other members has settled by itself.
 fn wait_until_it_serves(host: Host) {
-    let serves = || client(host).put(b"alone", b"").is_ok();
+    let serves = || {
+        let ring = call(host, |node| node.get_all()).unwrap();
+        ring.len() == 1 && stats(host).unwrap().phase == Some(Phase::SETTLED)
+    };
     assert!(eventually(ms(60_000), serves));
+}
+
+/// Heals a partition so that the nodes `first` settle by themselves under new generations, and the nodes `second`
+/// then join them. Returns in the middle of that rebalance.
+fn heal_so_that_one_side_settles_first(scene: &Scene, first: &[Host], second: &[Host]) {
+    scene.spoil(first, second, Link::Delays(ms(100)));
+    scene.spoil(second, first, Link::DelaysCalls("pull", ms(3_000)));
+    // Whichever side is called learns first that it was declared down. So only `second` may open connections.
+    let set_port = |fault| {
+        for host in second {
+            kernel::set_interface(*host, fault);
+        }
+    };
+    let has_refuted = || first.iter().all(|host| has_logged(*host, "refuted"));
+    set_port(Some(NetworkFault::ClosedPort(Firewall::Drops)));
+    assert!(eventually(ms(30_000), has_refuted));
+    set_port(None);
+    sleep(ms(1_500));
 }
 
 #[test]
@@ -77,7 +102,7 @@ fn a_touch_that_finds_no_value_does_not_delete_a_value_of_the_other_side() {
 
 #[test]
 fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
-    simulate(16, || {
+    simulate(2, || {
         let (scene, [one, two, alone]) = Scene::of("");
         scene.split(&[alone], Link::Drops);
         wait_until_it_serves(alone);
@@ -86,16 +111,25 @@ fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
                 .increment(scene.key.as_bytes(), 1, None)
                 .unwrap()
         };
-        let mut last = count();
-        // The lone node may hear first that it was declared down, and settle before the others join it.
-        scene.spoil(&[alone], &[one, two], Link::Delays(ms(20)));
-        scene.spoil(&[one, two], &[alone], Link::DelaysCalls("pull", ms(300)));
-        for _ in 0..100 {
-            sleep(ms(50));
-            last += 1;
-            assert_eq!(count(), last);
-            scene.write_neighbor(one);
-        }
+        let last = count();
+        scene.write_neighbor(one);
+        heal_so_that_one_side_settles_first(&scene, &[alone], &[one, two]);
+        assert_eq!(count(), last + 1);
+    });
+}
+
+#[test]
+fn a_side_without_writers_holds_up_no_read_when_it_returns() {
+    simulate(2, || {
+        let (scene, [one, two, alone]) = Scene::of("");
+        scene.split(&[alone], Link::Drops);
+        wait_until_it_serves(alone);
+        assert!(scene.put(one));
+        heal_so_that_one_side_settles_first(&scene, &[one, two], &[alone]);
+        let began = now();
+        assert!(scene.read(one).is_some());
+        assert!(now() - began < ms(200));
+        scene.finish();
     });
 }
 
