@@ -244,15 +244,15 @@ impl Coordinator {
                 let repeated =
                     on_superseded(&self.view, &self.storage, &self.dedup, execution, &routing);
                 executions.extend(repeated);
-            } else if is_replicated && execution.writes.restart_ttl(self.view.node.time()) {
+            } else if !(is_replicated && may_commit && self.view.is_current(&routing)) {
+                executions.push(execution);
+            } else if execution.writes.restart_ttl(self.view.node.time()) {
                 let writes = &execution.writes;
                 self.dedup
                     .record_sums(&writes.writes()[0].sums, writes.version());
                 executions.push(execution);
-            } else if is_replicated && may_commit && self.view.is_current(&routing) {
-                self.commit(execution, own_version, replies);
             } else {
-                executions.push(execution);
+                self.commit(execution, own_version, replies);
             }
         }
     }
