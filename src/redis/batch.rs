@@ -259,9 +259,16 @@ impl Batch<'_> {
         if !lane.may_merge || !operation(&waiting[0]).sets_expiry() {
             return 1;
         }
-        let mut operations = waiting.iter().map(operation);
-        let last = operations.rposition(Operation::inherits_expiry);
-        last.map_or(1, |last| last + 1)
+        for (nth, later) in waiting.iter().map(operation).enumerate().rev() {
+            // A rate limiter that follows each increment with `EXPIRE` keeps its direct writes.
+            if later.leaves_no_lasting_value() {
+                break;
+            }
+            if later.inherits_expiry() {
+                return nth + 1;
+            }
+        }
+        1
     }
 
     /// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.

@@ -52,6 +52,11 @@ impl Operation<'_> {
         matches!(expiry, Expiry::At(_) | Expiry::After(_))
     }
 
+    /// Returns true if the operation gives an expiry to a value that has none.
+    pub fn leaves_no_lasting_value(&self) -> bool {
+        matches!(self, Operation::Expire(_, only) if !only.is_expiring && !only.is_later)
+    }
+
     /// Returns true if the operation keeps the expiry of a value, but creates a lasting value in an empty key.
     pub fn inherits_expiry(&self) -> bool {
         match self {
