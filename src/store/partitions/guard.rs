@@ -54,8 +54,8 @@ pub(crate) struct PartitionGuard {
     /// The size of `counted_members`, stored separately so that requests can read it without a lock. It is 0
     /// until this node has learned which nodes hold the keys.
     members_before_partition: AtomicUsize,
-    /// The members that the cluster had before any member went out of reach. The lock is held only to compare
-    /// and replace the set.
+    /// The members that the cluster had before any member went out of reach. The lock also orders the updates
+    /// of `leftovers`, which read the membership.
     counted_members: Mutex<BTreeSet<Location>>,
     /// The lock is held while the membership is read, so that an older update cannot replace a newer one.
     absences: Mutex<Absences>,
@@ -136,9 +136,9 @@ impl PartitionGuard {
         }
         let members: Vec<&str> = routing.lost_sources().iter().map(Location::name).collect();
         Some(format!(
-            "{} has missed writes while it was out of service, and no running member has them; start {} from \
-             their data directories, or declare them gone to serve the outdated keys (storestatus \
-             --declare-gone), or restart the node without its keys",
+            "{} has missed writes while it was out of service, and no running member has them. To recover \
+             them, start {} from their data directories. To serve the outdated keys instead, declare these \
+             members gone (storestatus --declare-gone). To lose all keys, restart the node without its data",
             routing.me().location,
             members.join(", ")
         ))
@@ -262,6 +262,7 @@ impl PartitionGuard {
         let gone: Vec<NodeId> = gone.cloned().collect();
         let replicas = routing.replicas().unwrap_or(0);
         let known = self.leftovers.load_full();
+        // The first loss is the one to remember, because the nodes that remain after it only gain keys.
         let is_news = known
             .as_ref()
             .is_none_or(|known| known.placement.id() == read.id() && known.gone.len() < gone.len());
