@@ -42,7 +42,8 @@ fn wait_until_it_serves(host: Host) {
 /// then join them. Returns in the middle of that rebalance.
 fn heal_so_that_one_side_settles_first(scene: &Scene, first: &[Host], second: &[Host]) {
     scene.spoil(first, second, Link::Delays(ms(100)));
-    scene.spoil(second, first, Link::DelaysCalls("pull", ms(3_000)));
+    let slow_pulls = Link::DelaysCalls("pull", ms(3_000));
+    scene.spoil(second, first, slow_pulls);
     // Whichever side is called learns first that it was declared down. So only `second` may open connections.
     let set_port = |fault| {
         for host in second {
@@ -53,6 +54,7 @@ fn heal_so_that_one_side_settles_first(scene: &Scene, first: &[Host], second: &[
     set_port(Some(NetworkFault::ClosedPort(Firewall::Drops)));
     assert!(eventually(ms(30_000), has_refuted));
     set_port(None);
+    scene.spoil(first, second, slow_pulls);
     sleep(ms(1_500));
 }
 
@@ -103,7 +105,7 @@ fn a_touch_that_finds_no_value_does_not_delete_a_value_of_the_other_side() {
 #[test]
 fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
     simulate(2, || {
-        let (scene, [one, two, alone]) = Scene::of("");
+        let (scene, [alone, one, two]) = Scene::of("");
         scene.split(&[alone], Link::Drops);
         wait_until_it_serves(alone);
         let count = || {
