@@ -59,8 +59,11 @@ impl Members {
         self.confirmations.update_quorum();
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
-        rebalance.set_silent_members(self.view.silent_members().into_iter().collect());
-        rebalance.set_members_out_of_service(!self.view.node.members_out_of_service().is_empty());
+        let has_out_of_service = !self.view.node.members_out_of_service().is_empty();
+        rebalance.set_down_members(
+            self.view.silent_members().into_iter().collect(),
+            has_out_of_service,
+        );
         let mut removed = Vec::new();
         if let Some(lease_status) = self.view.agreement.lease_status() {
             let (authority, members) = by_consensus(&lease_status);

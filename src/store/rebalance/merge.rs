@@ -8,24 +8,12 @@
 //! A node therefore tells its peers if it may bring writes. Nobody reads by a placement that lacks such a node.
 //! A side without writers brings nothing, and holds nobody up.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::Rebalance;
-use crate::location::Location;
 use crate::store::placement::NodeId;
 
 impl Rebalance {
-    /// Records the members that are down and may still be serving clients.
-    pub fn set_silent_members(&mut self, silent: BTreeSet<Location>) {
-        if self.silent_members != silent {
-            self.routing.has_silent_members = !silent.is_empty();
-            self.silent_members = silent;
-            self.changes += 1;
-            self.advance();
-        }
-    }
-
     /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
     pub(super) fn end_merge(&mut self) {
         self.served_without.clone_from(&self.silent_members);

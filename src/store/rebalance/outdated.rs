@@ -24,24 +24,6 @@ impl Rebalance {
         self.outdated_by = others.map(|node| node.location.clone()).collect();
     }
 
-    /// Records whether another member is out of service.
-    pub fn set_members_out_of_service(&mut self, has_any: bool) {
-        if self.has_members_out_of_service != has_any {
-            self.has_members_out_of_service = has_any;
-            self.advance();
-        }
-    }
-
-    /// Stops waiting for the writes of a former member. Returns true if this node was waiting for them.
-    pub fn give_up_writes_of(&mut self, member: &Location) -> bool {
-        let was_awaited = self.outdated_by.remove(member);
-        if was_awaited {
-            self.changes += 1;
-            self.advance();
-        }
-        was_awaited
-    }
-
     /// Returns true if this node has keys, and does not know of any writes that it has missed.
     pub(super) fn holds_store(&self) -> bool {
         let saved = self.storage.as_ref().map(|storage| &storage.saved);

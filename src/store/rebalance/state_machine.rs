@@ -3,11 +3,13 @@
 //! An event updates the state and then calls `advance`, which makes every transition that has become
 //! possible.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::saved::Saved;
 use super::state::{Authority, MemberSnapshot, Rebalance};
 use super::status::Phase;
+use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
 
 /// The maximum number of processes (runs of this node) that are listed in a data directory's saved state.
@@ -38,6 +40,29 @@ impl Rebalance {
             self.advance();
         }
         is_changed
+    }
+
+    /// Records the members that are down and may still be serving clients, and whether any other member is out of
+    /// service.
+    pub fn set_down_members(&mut self, silent: BTreeSet<Location>, has_out_of_service: bool) {
+        if self.silent_members != silent || self.has_members_out_of_service != has_out_of_service {
+            self.routing.has_silent_members = !silent.is_empty();
+            self.silent_members = silent;
+            self.has_members_out_of_service = has_out_of_service;
+            self.changes += 1;
+            self.advance();
+        }
+    }
+
+    /// Stops waiting for the writes that a former member made while this node was out of service. Returns true if
+    /// this node was waiting for them.
+    pub fn give_up_writes_of(&mut self, member: &Location) -> bool {
+        let was_awaited = self.outdated_by.remove(member);
+        if was_awaited {
+            self.changes += 1;
+            self.advance();
+        }
+        was_awaited
     }
 
     /// Applies a new set of members, and installs a new placement if the live members have changed.
