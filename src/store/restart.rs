@@ -116,6 +116,7 @@ impl Restart {
             saved = state.saved.clone();
             let members = saved.placement.iter().flat_map(|known| known.members());
             self.guard
+                .hidden
                 .expect_members(members.map(|node| node.location.clone()));
             let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
             self.view.rebalance().agree_on(replicas, stops_on_split);
@@ -303,7 +304,7 @@ impl Restart {
     pub fn save_use(&self) {
         // On the minority side of a partition, the directory must not be marked as fresh. The majority may
         // delete keys and later discard the tombstones, and this directory could then bring those keys back.
-        if self.guard.is_smaller_side() {
+        if self.guard.hidden.is_smaller_side() {
             return;
         }
         if let Some(directory) = &self.directory {

@@ -178,9 +178,9 @@ fn primary_keys(store: &Store) -> usize {
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
     let mut crashed = Vec::new();
-    if store.guard.check_missing().is_err() {
+    if store.guard.hidden.check_missing().is_err() {
         let ended = store.view.node.ended();
-        crashed = store.guard.awaited_members();
+        crashed = store.guard.hidden.awaited_members();
         crashed.retain(|member| ended.iter().any(|(location, _)| location == member));
     }
     let all = [

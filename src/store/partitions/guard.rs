@@ -3,39 +3,23 @@
 //! - The guard refuses every call while this node is out of service, or has outdated keys that no peer can update.
 //! - With `--on-split stop`, it refuses every call if this node cannot reach a majority.
 //! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
-//! - It refuses to report a key as missing if all replicas of the key could be among the
-//!   [absent](super::absences) members. The key may then exist on the other side of a network partition. It does not
-//!   trust a [leftover](super::leftovers) copy of such a key either. A primary asks too, before it executes a write
-//!   whose effect depends on the key's value.
+//! - It refuses the calls for [hidden keys](super::hidden_keys), which absent members may hold.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use log::warn;
 
-use super::absences::{Absences, Whereabouts};
 use super::confirmations::Confirmations;
-use super::leftovers::Leftovers;
+use super::hidden_keys::HiddenKeys;
 use crate::location::Location;
-use crate::membership::Status;
-use crate::plural::counted;
 use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
-use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::rebalance::Routing;
+use crate::store::placement::NodeId;
 use crate::store::storage::Storage;
-use crate::store::versions::Entry;
-use crate::sys::{Instant, Mutex};
-
-/// How long it can take to prove that a down member's process has exited. The proof needs another member on
-/// the same host, which can check the process.
-const PROOF_TIME: Duration = Duration::from_millis(500);
+use crate::sys::Instant;
 
 /// The reason that a node without a quorum gives when it refuses a call.
 const NO_QUORUM: &str = "this node cannot reach a majority of the members and has stopped serving \
@@ -48,21 +32,9 @@ const SEARCH_TIME: Duration = Duration::from_secs(3);
 /// Decides whether this node may answer a client's call. Shared between threads.
 pub(crate) struct PartitionGuard {
     view: Arc<View>,
-    storage: Arc<Storage>,
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
-    /// The size of `counted_members`, stored separately so that requests can read it without a lock. It is 0
-    /// until this node has learned which nodes hold the keys.
-    members_before_partition: AtomicUsize,
-    /// The members that the cluster had before any member went out of reach. The lock also orders the updates
-    /// of `leftovers`, which read the membership.
-    counted_members: Mutex<BTreeSet<Location>>,
-    /// The lock is held while the membership is read, so that an older update cannot replace a newer one.
-    absences: Mutex<Absences>,
-    /// The number of `absences`, stored separately so that requests can read it without a lock.
-    absent_count: AtomicUsize,
-    /// Set from when some keys may have lost all their replicas, for as long as those replicas may return.
-    leftovers: ArcSwapOption<Leftovers>,
+    pub hidden: HiddenKeys,
     /// The deadline after which silent members are reported as missing. It is set on first use.
     search_deadline: OnceLock<Instant>,
 }
@@ -76,14 +48,9 @@ impl PartitionGuard {
     ) -> Arc<PartitionGuard> {
         Arc::new(PartitionGuard {
             view: view.clone(),
-            storage: storage.clone(),
+            hidden: HiddenKeys::new(view, storage),
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
-            members_before_partition: AtomicUsize::default(),
-            counted_members: Mutex::default(),
-            absences: Mutex::default(),
-            absent_count: AtomicUsize::default(),
-            leftovers: ArcSwapOption::empty(),
             search_deadline: OnceLock::default(),
         })
     }
@@ -142,183 +109,6 @@ impl PartitionGuard {
             routing.me().location,
             members.join(", ")
         ))
-    }
-
-    /// Checks that `entry`, which a lookup has returned for `key`, may be taken for the key's state. A tombstone
-    /// shows that a key was deleted, but no entry shows nothing.
-    ///
-    /// # Errors
-    /// Fails if there is no entry or only a leftover copy, and absent members may hold the key.
-    pub fn check_entry(&self, key: Key<'_>, entry: Option<&Entry>) -> Result<(), StoreError> {
-        let Some(entry) = entry else {
-            return self.check_missing();
-        };
-        match &*self.leftovers.load() {
-            Some(leftovers) if leftovers.include(key, entry.version) => self.check_missing(),
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks that this node may report a key as missing.
-    ///
-    /// # Errors
-    /// Fails if so many members are absent that all replicas of a key could be among them.
-    pub fn check_missing(&self) -> Result<(), StoreError> {
-        // The node's own count rises first, because `absences` is updated in the background.
-        let out_of_reach = self.view.node.out_of_reach_count();
-        let out_of_reach = out_of_reach.max(self.absent_count.load(Relaxed));
-        let members = self.members_before_partition.load(Relaxed).max(1);
-        let routing = self.view.routing();
-        // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
-        // has found no entry, the key really is missing.
-        if routing.is_agreed() {
-            return Ok(());
-        }
-        let Some(replicas) = routing.replicas() else {
-            return Ok(());
-        };
-        // In a cluster with fewer members than the replication factor, a key has only `members` replicas.
-        // Without `min`, a node that joined a cluster of one and then lost contact with that member would
-        // report the member's keys as missing.
-        if out_of_reach >= replicas.min(members) {
-            return Err(RefusalKind::Unavailable.because(format!(
-                "keys may be on the other side of a network partition, because this node cannot reach {} \
-                 (run storestatus for details)",
-                counted(out_of_reach, "member")
-            )));
-        }
-        Ok(())
-    }
-
-    /// Returns true if [`check_missing`](PartitionGuard::check_missing) may soon succeed, so that a call should
-    /// wait instead of being refused.
-    pub fn may_know_soon(&self) -> bool {
-        let (out_of_reach, ring) = (self.view.node.out_of_reach(), self.view.node.ring());
-        // A member that has crashed counts as out of reach until its exit is proven. Waiting for that proof
-        // avoids refusing reads when there is no network partition.
-        if out_of_reach.iter().any(|(_, time)| *time < PROOF_TIME) {
-            return true;
-        }
-        let has_returning = self.change_absences(|absences| {
-            self.update_absences(absences);
-            absences.members().any(|member| ring.contains(member))
-        });
-        has_returning || self.check_missing().is_ok()
-    }
-
-    /// Works like [`check_missing`](PartitionGuard::check_missing), but waits while that may soon succeed. The
-    /// wait ends at `deadline` at the latest.
-    pub fn wait_for_missing(&self, deadline: Instant) -> Result<(), StoreError> {
-        while self.check_missing().is_err() && self.may_know_soon() {
-            if !self.view.pause_until(deadline) {
-                break;
-            }
-        }
-        self.check_missing()
-    }
-
-    /// Returns the absent members that have not returned.
-    pub fn awaited_members(&self) -> Vec<Location> {
-        let (absences, ring) = (self.absences.lock(), self.view.node.ring());
-        let awaited = absences.members().filter(|member| !ring.contains(member));
-        awaited.cloned().collect()
-    }
-
-    /// Counts the members that this node knew before it restarted as absent, until it has learned otherwise.
-    pub fn expect_members(&self, members: impl IntoIterator<Item = Location>) {
-        self.change_absences(|absences| absences.add(members));
-    }
-
-    /// Stops waiting for the keys of a member. Returns true if the member was absent.
-    pub fn declare_gone(&self, member: &Location) -> bool {
-        self.change_absences(|absences| absences.remove(member))
-    }
-
-    fn update_absences(&self, absences: &mut Absences) {
-        let node = &self.view.node;
-        let mut gossip = Whereabouts {
-            out_of_reach: self.view.out_of_reach().into_iter().collect(),
-            down: BTreeSet::new(),
-            on_ring: BTreeSet::new(),
-        };
-        for member in node.members() {
-            match member.status {
-                Status::Alive | Status::Suspect => gossip.on_ring.insert(member.location),
-                Status::Down => gossip.down.insert(member.location),
-                Status::Left => continue,
-            };
-        }
-        let has_disks = self.storage.disk().is_durable();
-        absences.update(&self.view.routing(), &gossip, has_disks);
-    }
-
-    /// Records which keys have lost all their replicas. Reads of those keys find nothing until the placement
-    /// is replaced, so this happens before any leftover can be read.
-    fn update_leftovers(&self, routing: &Routing, read: &Arc<Placement>) {
-        if self.check_missing().is_ok() {
-            return self.leftovers.store(None);
-        }
-        let gone = read.members().filter(|node| routing.is_gone(node));
-        let gone: Vec<NodeId> = gone.cloned().collect();
-        let replicas = routing.replicas().unwrap_or(0);
-        let known = self.leftovers.load_full();
-        // The first loss is the one to remember, because the nodes that remain after it only gain keys.
-        let is_news = known
-            .as_ref()
-            .is_none_or(|known| known.placement.id() == read.id() && known.gone.len() < gone.len());
-        if !is_news || gone.len() < replicas.min(read.members().len()) {
-            return;
-        }
-        let mut absent_for = Duration::ZERO;
-        for (member, time) in self.view.node.out_of_reach() {
-            if gone.iter().any(|node| node.location == member) {
-                absent_for = absent_for.max(time);
-            }
-        }
-        self.leftovers.store(Some(Arc::new(Leftovers {
-            placement: read.clone(),
-            replicas,
-            gone,
-            noticed_at: self.view.node.time() - absent_for.as_millis() as i64,
-        })));
-    }
-
-    fn change_absences<T>(&self, change: impl FnOnce(&mut Absences) -> T) -> T {
-        let mut absences = self.absences.lock();
-        let result = change(&mut absences);
-        self.absent_count.store(absences.members().len(), Relaxed);
-        result
-    }
-
-    /// Updates the absent members, and the set of members that the cluster had before any member went out of
-    /// reach.
-    ///
-    /// The first call takes the members from the placement that routes reads, and adds the unreachable
-    /// members.
-    pub fn remember_members(&self, routing: &Routing) {
-        self.change_absences(|absences| self.update_absences(absences));
-        let Some(read) = routing.read_placement() else {
-            return;
-        };
-        let members: BTreeSet<_> = read.members().map(|node| node.location.clone()).collect();
-        let out_of_reach = self.view.out_of_reach();
-        let mut counted = self.counted_members.lock();
-        if counted.is_empty() {
-            // Add the unreachable members too. If this node joined during a partition, its placement omits
-            // them.
-            counted.extend(members.into_iter().chain(out_of_reach));
-        } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
-            // While members are out of reach, the set must not shrink, or this side would take itself for the
-            // whole cluster. It must still grow when nodes join, because they add replicas.
-            *counted = members;
-        }
-        self.members_before_partition.store(counted.len(), Relaxed);
-        self.update_leftovers(routing, read);
-    }
-
-    /// Returns true if more than half of the members are out of reach.
-    pub fn is_smaller_side(&self) -> bool {
-        2 * self.view.node.out_of_reach_count() > self.members_before_partition.load(Relaxed)
     }
 
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list

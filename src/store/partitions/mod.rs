@@ -8,12 +8,13 @@
 //! [`consensus`](super::consensus). If any member runs a version without consensus, nodes need confirmations
 //! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.
 //!
-//! In both modes, `guard` keeps a node from reporting a key as missing if the key may exist on the other side
-//! of a partition, or with other members that `absences` lists. This module depends on `cluster` and `storage`.
+//! In both modes, `guard` refuses the calls that this node may not serve, and `hidden_keys` recognizes the keys that
+//! absent members may hold. This module depends on `cluster` and `storage`.
 
 mod absences;
 pub(super) mod confirmations;
 pub(super) mod guard;
+pub(super) mod hidden_keys;
 mod leftovers;
 pub mod losses;
 pub mod quorum;

@@ -85,7 +85,7 @@ impl Fetcher {
         if !held.is_finished || held.entry.expires_at().is_some() {
             return None;
         }
-        self.guard.check_entry(key, Some(&held.entry)).ok()?;
+        self.guard.hidden.check_entry(key, Some(&held.entry)).ok()?;
         // The caller checked the route before this read. The thread may have been paused since then, and if
         // the node has been replaced in the meantime, its entry may be stale.
         if self.view.read_route(key) != ReadRoute::Local {
@@ -139,7 +139,7 @@ impl Fetcher {
     /// has expired, or if absent members may hold the key's real entry.
     fn is_final_answer(&self, key: Key<'_>, entry: Option<&Entry>) -> bool {
         let has_expired = entry.is_some_and(|entry| entry.has_expired(self.view.node.time()));
-        !has_expired && self.guard.check_entry(key, entry).is_ok()
+        !has_expired && self.guard.hidden.check_entry(key, entry).is_ok()
     }
 
     /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.
@@ -203,8 +203,10 @@ impl Fetcher {
             }
             // If absent members may hold a key's real entry, it is read again once they have returned.
             let mut found = keys.iter().zip(&entries);
-            if found.any(|(key, entry)| self.guard.check_entry(*key, entry.as_ref()).is_err()) {
-                self.guard.wait_for_missing(deadline)?;
+            if found
+                .any(|(key, entry)| self.guard.hidden.check_entry(*key, entry.as_ref()).is_err())
+            {
+                self.guard.hidden.wait_for_missing(deadline)?;
             } else if expired.is_empty() {
                 break;
             }

@@ -138,12 +138,12 @@ impl Primary {
         if request.is_plain() || matches!(request.condition, Some(Condition::Unchanged(_))) {
             return None;
         }
-        let refusal = self.guard.check_entry(key, before).err()?;
+        let refusal = self.guard.hidden.check_entry(key, before).err()?;
         // The deletion of an expired entry replaces no other entry, and the expiry thread would wait for it.
         if request.is_deletion() && before.is_some_and(|it| it.has_expired(self.view.node.time())) {
             return None;
         }
-        if self.guard.may_know_soon() {
+        if self.guard.hidden.may_know_soon() {
             return Some(WriteReply::Unfinished);
         }
         Some(self.refuse_this_attempt(key, request, refusal))
