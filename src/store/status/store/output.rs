@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::{NodeStatus, StoreStatus};
+use super::{NodeStatus, StoreStatus, printable};
 use crate::diststore::{NodeStats, Phase, ServerStats};
 use crate::location::Location;
 use crate::node::status::table::{cell, percent, table};
@@ -82,7 +82,7 @@ impl StoreStatus {
         let (without_reply, all) = (without_reply.count(), self.nodes.len());
         let mut outdated = self.stats().filter_map(|stats| stats.outdated.as_ref());
         if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
-            return format!("outdated: {reason}");
+            return format!("outdated: {}", printable(reason));
         }
         let out_of_reach = self.silent();
         if !out_of_reach.is_empty() {
