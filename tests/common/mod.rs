@@ -271,6 +271,14 @@ impl NodeProcess {
         }
     }
 
+    /// Sends SIGTERM so that the first thread after the main thread takes it, as may happen with any signal.
+    pub fn terminate_through_another_thread(&self) {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.id())).unwrap();
+        let second = threads.flatten().nth(1).unwrap().file_name();
+        let id = second.to_str().unwrap().parse().unwrap();
+        kill(Pid::from_raw(id), Signal::SIGTERM).unwrap();
+    }
+
     /// Have all threads stopped? They go on until the one that takes the signal has had its turn.
     fn is_stopped(&self) -> bool {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.id())).unwrap();

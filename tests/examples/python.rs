@@ -397,7 +397,7 @@ fn the_service_of_the_examples_is_a_member_until_it_leaves() {
     for node in [&ours[0], &ours[1], &last, &leaving, &dying] {
         agree(node.at(), 5);
     }
-    leaving.signal("TERM");
+    leaving.terminate_through_another_thread();
     assert!(leaving.wait().success());
     dying.wait_for(&removed(&leaving));
     agree(dying.at(), 4);

@@ -38,7 +38,7 @@ from .parallel import at_each
 from .peers import PROBED, pause
 from .rendezvous import Rendezvous
 from .ring import Ring
-from .server import Server, log
+from .server import STOP_CHECK, Server, log
 from .share import Share, follow
 from .tls import VARIABLES
 
@@ -332,7 +332,9 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
                 processor=processor,
             ) as node,
         ):
-            node.leaving.wait()
+            # A signal may reach another thread. Its handler then runs only when this thread wakes up.
+            while not node.leaving.wait(STOP_CHECK):
+                pass
     except (Error, ValueError) as e:
         sys.exit(str(e))
     log.info("done.")
