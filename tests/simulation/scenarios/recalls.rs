@@ -57,7 +57,7 @@ fn assert_nobody_serves(cluster: &Cluster) {
 #[test]
 fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
     simulate_seeds(8, |seed| {
-        let disk = ["", "--data"][seed as usize / 4];
+        let disk = ["", "--data"][seed as usize / 4 % 2];
         let mut cluster = with_outdated_node(&format!("{} {disk}", MODES[seed as usize % 2]), 3);
         Defect::repair(&cluster, OUT);
         if seed / 2 % 2 == 0 {
@@ -107,7 +107,7 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
         sleep(ms(20_000));
         assert_nobody_serves(&cluster);
 
-        let keeps_its_keys = seed / 4 == 0;
+        let keeps_its_keys = seed / 4 % 2 == 0;
         if !keeps_its_keys {
             cluster.kill(OUT);
             cluster.start(OUT);
@@ -130,7 +130,7 @@ fn a_node_that_has_missed_writes_gets_them_from_members_that_restart_from_disk()
         cluster.kill(2);
         Defect::repair(&cluster, OUT);
         cluster.start(1);
-        sleep(ms([0, 10_000][seed as usize / 2]));
+        sleep(ms([0, 10_000][seed as usize / 2 % 2]));
         cluster.start(2);
         cluster.settle();
         assert_current(OUT);

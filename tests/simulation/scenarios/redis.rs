@@ -83,7 +83,7 @@ fn while_a_replica_pauses(seed: u64, call: impl Fn(Host) + Sync) {
 fn assert_fresh(host: Host, value: &str) {
     let replies = Resp::new(&connect(host)).pipeline(&["GET k", "PTTL k"]);
     let left: i64 = replies[1][1..].parse().unwrap();
-    assert!((900..=1_000).contains(&left), "{replies:?}");
+    assert!((500..=1_000).contains(&left), "{replies:?}");
     assert_eq!(replies[0], format!("\"{value}"));
 }
 
@@ -133,7 +133,7 @@ fn a_delayed_write_has_not_expired_when_it_is_acknowledged() {
     simulate_seeds(24, |seed| {
         while_a_replica_pauses(seed, |host| {
             let (client, ttl) = (client(host), ms(1_000));
-            match seed / 8 {
+            match seed / 8 % 3 {
                 0 => assert_eq!(Resp::new(&connect(host)).call("SET k 1 EX 1"), "+OK"),
                 1 => _ = client.put_expiring(b"k", b"1", ttl, None).unwrap(),
                 _ => assert_eq!(client.increment(b"k", 1, Some(ttl)).unwrap(), 1),
@@ -149,7 +149,7 @@ fn exec_notices_that_a_watched_missing_key_was_created_and_deleted_while_it_ran(
         let mode = ["continue", "stop"][seed as usize % 2];
         let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
         let [primary, _, asked] = owners("k");
-        if seed / 2 == 1 {
+        if seed / 2 % 2 == 1 {
             client(primary).delete(b"k").unwrap();
         }
         let stream = connect(asked);

@@ -76,7 +76,7 @@ fn a_side_without_writers_does_not_expire_a_value_that_the_other_side_has_kept()
         };
         sleep(ms(6_010));
         // Neither a read nor a touch that finds no value is a client's write.
-        match seed / 4 {
+        match seed / 4 % 3 {
             0 => sleep(ms(5_000)),
             1 => assert!(!matches!(client(alone).get(key), Ok(Some(_)))),
             _ => assert!(!matches!(client(alone).touch(key, None), Ok(true))),
@@ -190,7 +190,7 @@ fn no_write_takes_a_key_for_missing_while_all_its_replicas_are_away() {
     simulate_seeds(2, |seed| {
         let (mut scene, [one, two, three, stays, _]) = Scene::of("--data");
         let (away, before) = ([one, two, three], scene.read(stays));
-        if seed == 0 {
+        if seed % 2 == 0 {
             scene.split(&away, Link::Drops);
         } else {
             away.into_iter().for_each(|host| scene.kill(host));
@@ -199,7 +199,7 @@ fn no_write_takes_a_key_for_missing_while_all_its_replicas_are_away() {
         for result in dependent_writes(&client(stays), scene.key.as_bytes()) {
             assert!(!result.unwrap_err().may_have_taken_effect());
         }
-        if seed == 1 {
+        if seed % 2 == 1 {
             away.into_iter().for_each(|host| scene.start(host));
         }
         scene.heal();
@@ -220,7 +220,7 @@ fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
         sleep(DETECTION + ms(5_000));
         scene.spoil(&[stays, other, last], &[two], NO_PULLS);
         scene.start(two);
-        let asked = [stays, two][seed as usize / 2];
+        let asked = [stays, two][seed as usize / 2 % 2];
         for _ in 0..20 {
             scene.begin(&[asked], Judge::read);
             scene.begin(&[asked], |judge, client, key| judge.swap(client, key, None));
