@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -44,6 +44,8 @@ pub(crate) struct HiddenKeys {
     absences: Mutex<Absences>,
     /// The number of `absences`, stored separately so that requests can read it without a lock.
     absent_count: AtomicUsize,
+    /// How often the number of `absences` has fallen.
+    returns: AtomicU64,
     /// Set from when some keys may have lost all their replicas, for as long as those replicas may return.
     leftovers: ArcSwapOption<Leftovers>,
 }
@@ -57,8 +59,16 @@ impl HiddenKeys {
             counted_members: Mutex::default(),
             absences: Mutex::default(),
             absent_count: AtomicUsize::default(),
+            returns: AtomicU64::default(),
             leftovers: ArcSwapOption::empty(),
         }
+    }
+
+    /// Returns a number that changes when a member stops being absent. If it changes between the start of a lookup and
+    /// the end of [`check_entry`](HiddenKeys::check_entry), the entry may be from before that member's return, and
+    /// must be looked up again.
+    pub fn returns(&self) -> u64 {
+        self.returns.load(SeqCst)
     }
 
     /// Checks that `entry`, which a lookup has returned for `key`, may be taken for the key's state. A tombstone
@@ -83,7 +93,7 @@ impl HiddenKeys {
     pub fn check_missing(&self) -> Result<(), StoreError> {
         // The node's own count rises first, because `absences` is updated in the background.
         let out_of_reach = self.view.node.out_of_reach_count();
-        let out_of_reach = out_of_reach.max(self.absent_count.load(Relaxed));
+        let out_of_reach = out_of_reach.max(self.absent_count.load(SeqCst));
         let members = self.members_before_partition.load(Relaxed).max(1);
         let routing = self.view.routing();
         // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
@@ -203,7 +213,11 @@ impl HiddenKeys {
     fn change_absences<T>(&self, change: impl FnOnce(&mut Absences) -> T) -> T {
         let mut absences = self.absences.lock();
         let result = change(&mut absences);
-        self.absent_count.store(absences.members().len(), Relaxed);
+        let count = absences.members().len();
+        if count < self.absent_count.load(SeqCst) {
+            self.returns.fetch_add(1, SeqCst);
+        }
+        self.absent_count.store(count, SeqCst);
         result
     }
 

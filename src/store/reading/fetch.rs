@@ -120,9 +120,11 @@ impl Fetcher {
         on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
     ) {
         let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());
+        let returns = self.guard.hidden.returns();
         self.lookup.start_read(key, route, move |answer| {
             if let Some(entry) = answer
                 && fetcher.is_final_answer(Key::new(&owned_key), entry.as_ref())
+                && fetcher.guard.hidden.returns() == returns
             {
                 log_found(&owned_key, entry.as_ref());
                 on_done(Ok(entry.map(|entry| fetcher.with_expiry_date(entry))));
@@ -150,9 +152,9 @@ impl Fetcher {
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
         self.guard.admit_call()?;
-        let deadline = call_deadline();
+        let (deadline, returns) = (call_deadline(), self.guard.hidden.returns());
         let first = self.lookup.read_first(&keys, deadline)?;
-        let mut entries = self.without_expired(&keys[..first.len()], first, deadline)?;
+        let mut entries = self.without_expired(&keys[..first.len()], first, returns, deadline)?;
         cut_to_reply(&mut entries);
         Ok(entries)
     }
@@ -173,15 +175,18 @@ impl Fetcher {
         keys: &[Key<'_>],
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
+        let returns = self.guard.hidden.returns();
         let entries = self.lookup.read_latest(keys, deadline, true)?;
-        self.without_expired(keys, entries, deadline)
+        self.without_expired(keys, entries, returns, deadline)
     }
 
-    /// Turns the `entries` that have been read for `keys` into the entries that a client may see.
+    /// Turns the `entries` that have been read for `keys` into the entries that a client may see. `returns` is
+    /// the guard's count of returned members from before that read.
     fn without_expired(
         &self,
         keys: &[Key<'_>],
         mut entries: Vec<Option<Entry>>,
+        mut returns: u64,
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         // An expired value is deleted instead of just being hidden. Otherwise a node with a slower clock could
@@ -207,10 +212,11 @@ impl Fetcher {
                 .any(|(key, entry)| self.guard.hidden.check_entry(*key, entry.as_ref()).is_err())
             {
                 self.guard.hidden.wait_for_missing(deadline)?;
-            } else if expired.is_empty() {
+            } else if expired.is_empty() && self.guard.hidden.returns() == returns {
                 break;
             }
             self.expiry.expire(expired.into_iter(), deadline)?;
+            returns = self.guard.hidden.returns();
             entries = self.lookup.read_latest(keys, deadline, true)?;
         }
         let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));

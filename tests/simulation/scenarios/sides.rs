@@ -29,12 +29,13 @@ const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 const DETECTION: Duration = ms(9_000);
 const HOUR: Duration = ms(3_600_000);
 
+fn ring_size(host: Host) -> usize {
+    call(host, |node| node.get_all()).unwrap().len()
+}
+
 /// Waits until a node that has lost all other members has settled by itself.
 fn wait_until_it_serves(host: Host) {
-    let serves = || {
-        let ring = call(host, |node| node.get_all()).unwrap();
-        ring.len() == 1 && stats(host).unwrap().phase == Some(Phase::SETTLED)
-    };
+    let serves = || ring_size(host) == 1 && stats(host).unwrap().phase == Some(Phase::SETTLED);
     assert!(eventually(ms(60_000), serves));
 }
 
@@ -227,6 +228,31 @@ fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
             sleep(up_to(100));
         }
         scene.start(one);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_slow_read_of_several_keys_does_not_miss_a_key_that_has_returned_meanwhile() {
+    simulate(2, || {
+        let (mut scene, [owner, asked, slow]) = Scene::of("--data --replicas 1");
+        let mut others = (0..).map(|nth| format!("slow{nth}"));
+        let other = others.find(|key| owners::<3>(key)[0] == slow).unwrap();
+        client(asked).put(other.as_bytes(), b"").unwrap();
+        sleep(ms(3_000));
+        scene.kill(owner);
+        scene.settle();
+        // The first key is looked up at once, and the second only after the owner has brought the first back.
+        let late = Link::DelaysCalls("fetch_as_owner", HOUR);
+        scene.spoil(&[asked], &[slow], late);
+        let keys = vec![scene.key.clone().into_bytes(), other.into_bytes()];
+        scene.begin(&[asked], move |_, _, _| {
+            let found = call(asked, |node| node.fetch_many(keys));
+            assert!(found.unwrap()[0].value.is_some());
+        });
+        sleep(ms(1_500));
+        scene.start(owner);
+        scene.settle();
         scene.finish();
     });
 }
@@ -491,6 +517,9 @@ impl Sides {
             sleep(up_to(8_000));
             self.workload.rush();
         }
+        // A near node that still counted on a far primary would forward writes to it when the links heal.
+        let has_noticed = |host: &Host| ring_size(*host) <= self.near.len();
+        assert!(eventually(ms(60_000), || self.near.iter().all(has_noticed)));
         if crashes {
             for host in self.far.clone() {
                 self.cluster.start(host);

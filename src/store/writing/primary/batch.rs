@@ -18,6 +18,8 @@ pub(super) struct WriteBatch<'a> {
     pub now: i64,
     /// The estimated size of the table in bytes, including the writes of this batch that are accepted so far.
     pub used_bytes: Usage,
+    /// The guard's count of returned members from before the keys were read.
+    pub returns: u64,
 }
 
 /// A locked key, and the requests for that key that are still to be executed.

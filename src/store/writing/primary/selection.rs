@@ -66,6 +66,10 @@ impl Primary {
                 batch.replies[index] = reply;
                 continue;
             }
+            // A member has returned since the key was read, so the sender's retry has to read it again.
+            if !request.is_plain() && self.guard.hidden.returns() != batch.returns {
+                continue;
+            }
             // The writes selected so far replace `before`, but they may still be rolled back. A request that
             // depends on them must wait for their outcome, unless it is sure to be rolled back with them.
             let first = locked.indexes.first().map(|first| &requests[*first]);
