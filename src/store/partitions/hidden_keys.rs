@@ -20,7 +20,7 @@ use crate::membership::Status;
 use crate::plural::counted;
 use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
-use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::placement::{Key, Placement};
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
 use crate::store::versions::Entry;
@@ -46,7 +46,7 @@ pub(crate) struct HiddenKeys {
     absent_count: AtomicUsize,
     /// How often the number of `absences` has fallen.
     returns: AtomicU64,
-    /// Set from when some keys may have lost all their replicas, for as long as those replicas may return.
+    /// None until this node has learned which nodes hold the keys.
     leftovers: ArcSwapOption<Leftovers>,
 }
 
@@ -80,10 +80,22 @@ impl HiddenKeys {
         let Some(entry) = entry else {
             return self.check_missing();
         };
+        // This is the usual case, and it must be quick.
+        if self.absent_count() == 0 {
+            return Ok(());
+        }
         match &*self.leftovers.load() {
-            Some(leftovers) if leftovers.include(key, entry.version) => self.check_missing(),
+            Some(leftovers) if leftovers.include(key, entry.version, &self.view.routing()) => {
+                self.check_missing()
+            }
             _ => Ok(()),
         }
+    }
+
+    fn absent_count(&self) -> usize {
+        // The node's own count rises first, because `absences` is updated in the background.
+        let out_of_reach = self.view.node.out_of_reach_count();
+        out_of_reach.max(self.absent_count.load(SeqCst))
     }
 
     /// Checks that this node may report a key as missing.
@@ -91,9 +103,7 @@ impl HiddenKeys {
     /// # Errors
     /// Fails if so many members are absent that all replicas of a key could be among them.
     pub fn check_missing(&self) -> Result<(), StoreError> {
-        // The node's own count rises first, because `absences` is updated in the background.
-        let out_of_reach = self.view.node.out_of_reach_count();
-        let out_of_reach = out_of_reach.max(self.absent_count.load(SeqCst));
+        let out_of_reach = self.absent_count();
         let members = self.members_before_partition.load(Relaxed).max(1);
         let routing = self.view.routing();
         // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
@@ -179,35 +189,24 @@ impl HiddenKeys {
         absences.update(&self.view.routing(), &gossip, has_disks);
     }
 
-    /// Records which keys have lost all their replicas. Reads of those keys find nothing until the placement
-    /// is replaced, so this happens before any leftover can be read.
-    fn update_leftovers(&self, routing: &Routing, read: &Arc<Placement>) {
-        if self.check_missing().is_ok() {
-            return self.leftovers.store(None);
+    /// Follows the read placement until too many members are absent, and then keeps the last one.
+    fn update_leftovers(&self, read: &Arc<Placement>) {
+        let (mut placement, mut noticed_at) = (read.clone(), None);
+        if self.check_missing().is_err()
+            && let Some(known) = self.leftovers.load_full()
+        {
+            let mut absent = self.view.node.out_of_reach();
+            absent.retain(|(member, _)| known.placement.member_at(member).is_some());
+            let longest = absent.iter().map(|(_, time)| time.as_millis() as i64).max();
+            let first_noticed = self.view.node.time() - longest.unwrap_or(0);
+            placement = known.placement.clone();
+            noticed_at = known.noticed_at.or(Some(first_noticed));
         }
-        let gone = read.members().filter(|node| routing.is_gone(node));
-        let gone: Vec<NodeId> = gone.cloned().collect();
-        let replicas = routing.replicas().unwrap_or(0);
-        let known = self.leftovers.load_full();
-        // The first loss is the one to remember, because the nodes that remain after it only gain keys.
-        let is_news = known
-            .as_ref()
-            .is_none_or(|known| known.placement.id() == read.id() && known.gone.len() < gone.len());
-        if !is_news || gone.len() < replicas.min(read.members().len()) {
-            return;
-        }
-        let mut absent_for = Duration::ZERO;
-        for (member, time) in self.view.node.out_of_reach() {
-            if gone.iter().any(|node| node.location == member) {
-                absent_for = absent_for.max(time);
-            }
-        }
-        self.leftovers.store(Some(Arc::new(Leftovers {
-            placement: read.clone(),
-            replicas,
-            gone,
-            noticed_at: self.view.node.time() - absent_for.as_millis() as i64,
-        })));
+        let leftovers = Leftovers {
+            placement,
+            noticed_at,
+        };
+        self.leftovers.store(Some(Arc::new(leftovers)));
     }
 
     fn change_absences<T>(&self, change: impl FnOnce(&mut Absences) -> T) -> T {
@@ -244,7 +243,7 @@ impl HiddenKeys {
             *counted = members;
         }
         self.members_before_partition.store(counted.len(), Relaxed);
-        self.update_leftovers(routing, read);
+        self.update_leftovers(read);
     }
 
     /// Returns true if more than half of the members are out of reach.

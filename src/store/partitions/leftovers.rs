@@ -7,28 +7,25 @@
 
 use std::sync::Arc;
 
-use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::placement::{Key, Placement};
+use crate::store::rebalance::Routing;
 use crate::store::versions::written_at;
 
 /// How long at least it takes from the loss of a member until it is declared down, in milliseconds.
 const DETECTION_MS: i64 = 100;
 
-/// Describes one loss of so many members that some keys may have no replica left.
+/// Where the keys were before so many members went absent that some keys may have no replica left.
 pub(super) struct Leftovers {
-    /// The placement that held the keys.
     pub placement: Arc<Placement>,
-    pub replicas: usize,
-    /// Its members that are gone.
-    pub gone: Vec<NodeId>,
-    /// The cluster time at which this node learned that the first of them was down.
-    pub noticed_at: i64,
+    /// The cluster time at which this node learned that the first of these members was down. None until then.
+    pub noticed_at: Option<i64>,
 }
 
 impl Leftovers {
     /// Returns true if all replicas of `key` are gone, and its entry of this `version` was written before that.
-    pub fn include(&self, key: Key<'_>, version: i64) -> bool {
-        let mut owners = self.placement.owners(key, self.replicas);
-        written_at(version) < self.noticed_at - DETECTION_MS
-            && owners.all(|owner| self.gone.contains(owner))
+    pub fn include(&self, key: Key<'_>, version: i64, routing: &Routing) -> bool {
+        let is_earlier = |noticed_at| written_at(version) < noticed_at - DETECTION_MS;
+        let mut owners = self.placement.owners(key, routing.replicas().unwrap_or(1));
+        self.noticed_at.is_none_or(is_earlier) && owners.all(|owner| routing.is_gone(owner))
     }
 }
