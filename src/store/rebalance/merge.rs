@@ -7,6 +7,7 @@
 //!
 //! A node therefore tells its peers if it may bring writes. Nobody reads by a placement that lacks such a node.
 //! A side without writers brings nothing, and holds nobody up.
+//! Until a returning member has heard of the merge, no writes are forwarded to it.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -54,6 +55,18 @@ impl Rebalance {
         };
         let is_left_out = |node: &&NodeId| read.member_at(&node.location).is_none();
         Some(former.members().filter(is_left_out).count()) >= self.replicas
+    }
+
+    /// Returns the members that this node has served without, and that do not share its placement list yet.
+    pub(super) fn still_apart(&self) -> Vec<NodeId> {
+        if self.stops_on_split() {
+            return Vec::new();
+        }
+        let mut nodes = self.peers();
+        nodes.retain(|node| {
+            self.served_without.contains(&node.location) && !self.confirmed_by.contains(node)
+        });
+        nodes
     }
 
     /// Returns the processes that may bring writes, which may include this node.

@@ -72,6 +72,8 @@ pub struct Routing {
     pub(super) has_written_apart: Arc<AtomicBool>,
     /// The processes that may bring writes from another side of a network partition.
     pub(super) merging_nodes: Vec<NodeId>,
+    /// The members that have returned from another side, and may still be serving that side's keys.
+    pub(super) still_apart: Vec<NodeId>,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
     /// The members that had the writes which this node has missed, if no peer has those writes.
@@ -108,6 +110,7 @@ impl Routing {
             has_silent_members: false,
             has_written_apart: Arc::default(),
             merging_nodes: Vec::new(),
+            still_apart: Vec::new(),
             missing: Vec::new(),
             lost_sources: Vec::new(),
             feature_levels: BTreeMap::new(),
@@ -348,6 +351,12 @@ impl Routing {
     /// Returns the primary of `key` in the current placement, which coordinates the key's writes.
     pub fn primary(&self, key: Key<'_>) -> Option<&NodeId> {
         self.current().primary(key)
+    }
+
+    /// Returns true if writes may be sent to `primary`. A member that returns from another side of a network
+    /// partition executes them on that side's values until it has heard of the [merge](super::merge).
+    pub fn may_forward_to(&self, primary: &NodeId) -> bool {
+        !self.still_apart.contains(primary)
     }
 
     /// Returns true if a previous primary of `key` may still have a write of the key in progress.

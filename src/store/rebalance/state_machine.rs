@@ -209,6 +209,7 @@ impl Rebalance {
         self.routing.missing = self.missing();
         self.track_other_sides();
         self.routing.merging_nodes = self.merging_nodes();
+        self.routing.still_apart = self.still_apart();
         self.routing.lost_sources = self.lost_sources();
         let level = |node: &NodeId| Some((node.clone(), self.statuses.get(node)?.feature_level));
         self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();

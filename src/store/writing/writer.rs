@@ -241,7 +241,8 @@ impl Writer {
         let routing = self.view.routing().clone();
         let mut attempts = Vec::with_capacity(writes.len());
         for (mut request, on_done) in writes {
-            let Some(primary) = routing.primary(Key::new(&request.key)) else {
+            let primary = routing.primary(Key::new(&request.key));
+            let Some(primary) = primary.filter(|primary| routing.may_forward_to(primary)) else {
                 self.retry_later((request, on_done));
                 continue;
             };

@@ -122,6 +122,30 @@ fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
 }
 
 #[test]
+fn no_conditional_write_is_forwarded_to_a_primary_that_still_believes_in_a_partition() {
+    simulate(4, || {
+        let (scene, [far, near]) = Scene::of("");
+        let (client, key) = (client(near), scene.key.as_bytes());
+        let old = client.read(key).unwrap().version;
+        scene.split(&[far], Link::Drops);
+        wait_until_it_serves(far);
+        wait_until_it_serves(near);
+        client.put(key, b"new").unwrap();
+        // The node that opens the first connection learns of the other node one exchange earlier.
+        let slow_gossip = Link::DelaysCalls("exchange", ms(400));
+        scene.spoil(&[near], &[far], slow_gossip);
+        kernel::set_interface(near, Some(NetworkFault::ClosedPort(Firewall::Drops)));
+        scene.spoil(&[far], &[near], slow_gossip);
+        assert!(eventually(ms(30_000), || has_logged(near, "refuted")));
+        kernel::set_interface(near, None);
+        client.put_if(key, b"stale", old).unwrap();
+        scene.heal();
+        scene.settle();
+        assert_eq!(client.get(key).unwrap().unwrap(), b"new");
+    });
+}
+
+#[test]
 fn a_side_without_writers_holds_up_no_read_when_it_returns() {
     simulate(2, || {
         let (scene, [one, two, alone]) = Scene::of("");
