@@ -196,7 +196,7 @@ pub fn undo_of(version: i64) -> i64 {
 /// Returns the version for a write that only says something about the entry with `version`, such as that it has
 /// expired. It ranks below every write that a client makes later, on any side of a network partition.
 ///
-/// The result has the writer number after that of `version`. If another process happens to have that number, it can
+/// The result has the next higher writer number. If another process happens to have that number, it can
 /// assign the same version, but only in the sixteenth of a millisecond in which `version` was assigned.
 pub fn just_above(version: i64) -> i64 {
     undo_of(version) + 1
