@@ -470,8 +470,9 @@ impl Sides {
         info!("the clients stay with {:?}", self.near);
         self.workload.use_nodes(&self.near);
         self.keep_clients_near();
-        // A call that a far node is still working on would be a client's write on that side.
-        sleep(ms(500));
+        // A call that a far node is still working on would be a client's write on that side. A node retries
+        // a write for ten seconds.
+        sleep(ms(10_500));
     }
 
     fn keep_clients_near(&self) {
