@@ -12,7 +12,7 @@ use super::original::Original;
 use crate::attempts::write;
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::DelaysCalls;
-use crate::kernel::{self, Host, ms, now, sleep};
+use crate::kernel::{self, Host, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
 
@@ -109,15 +109,21 @@ fn increments_of_many_clients_share_their_rounds_of_replication() {
     simulate(1, || {
         let (scene, [primary, other]) = Scene::of("");
         let rings = [(); 12].map(|()| RingClient::connect(&location(other)).unwrap());
-        scene.spoil(&[primary], &[other], DelaysCalls("replicate", ms(50)));
-        let start = now();
-        let mut numbers = parallel_map(&rings, rings.len(), |ring| {
-            ring.increment(scene.key.as_bytes(), 1, None).unwrap()
-        });
-        // Twelve rounds would take twice as long. A round is longer than the lateness of any single packet.
-        assert!(now() - start < ms(300), "{:?}", now() - start);
-        numbers.sort_unstable();
-        assert_eq!(numbers, Vec::from_iter(2..14));
+        scene.spoil(&[primary], &[other], DelaysCalls("replicate", ms(10)));
+        let increment = || {
+            let mut numbers = parallel_map(&rings, rings.len(), |ring| {
+                ring.increment(scene.key.as_bytes(), 1, None).unwrap()
+            });
+            numbers.sort_unstable();
+            assert_eq!(numbers, Vec::from_iter(2..14));
+        };
+        // The rounds are counted and not timed, because a single packet can be later than several rounds.
+        let count_rounds = || {
+            let rounds = std::iter::from_fn(|| kernel::wait_for_call("replicate", ms(500))).count();
+            assert!((1..6).contains(&rounds), "{rounds} rounds");
+        };
+        let tasks: [&(dyn Fn() + Sync); 2] = [&count_rounds, &increment];
+        parallel_map(&tasks, tasks.len(), |task| task());
     });
 }
 
