@@ -84,8 +84,17 @@ impl HiddenKeys {
         if self.absent_count() == 0 {
             return Ok(());
         }
+        let is_absent = |member: &Location| {
+            self.view.out_of_reach().contains(member)
+                || self
+                    .absences
+                    .lock()
+                    .members()
+                    .any(|absent| absent == member)
+        };
+        let routing = self.view.routing();
         match &*self.leftovers.load() {
-            Some(leftovers) if leftovers.include(key, entry.version, &self.view.routing()) => {
+            Some(leftovers) if leftovers.include(key, entry.version, &routing, is_absent) => {
                 self.check_missing()
             }
             _ => Ok(()),
@@ -237,8 +246,9 @@ impl HiddenKeys {
             // Add the unreachable members too. If this node joined during a partition, its placement omits
             // them.
             counted.extend(members.into_iter().chain(out_of_reach));
-        } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
-            // While members are out of reach, the set must not shrink, or this side would take itself for the
+        } else if routing.is_settled() && (self.absent_count() == 0 || counted.is_subset(&members))
+        {
+            // While members are absent, the set must not shrink, or this side would take itself for the
             // whole cluster. It must still grow when nodes join, because they add replicas.
             *counted = members;
         }

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use crate::location::Location;
 use crate::store::placement::{Key, Placement};
 use crate::store::rebalance::Routing;
 use crate::store::versions::written_at;
@@ -23,9 +24,18 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     /// Returns true if all replicas of `key` are gone, and its entry of this `version` was written before that.
-    pub fn include(&self, key: Key<'_>, version: i64, routing: &Routing) -> bool {
+    /// Some replica must be absent, because replicas that have left have handed the key over.
+    pub fn include(
+        &self,
+        key: Key<'_>,
+        version: i64,
+        routing: &Routing,
+        is_absent: impl Fn(&Location) -> bool,
+    ) -> bool {
         let is_earlier = |noticed_at| written_at(version) < noticed_at - DETECTION_MS;
-        let mut owners = self.placement.owners(key, routing.replicas().unwrap_or(1));
-        self.noticed_at.is_none_or(is_earlier) && owners.all(|owner| routing.is_gone(owner))
+        let owners = || self.placement.owners(key, routing.replicas().unwrap_or(1));
+        self.noticed_at.is_none_or(is_earlier)
+            && owners().all(|owner| routing.is_gone(owner))
+            && owners().any(|owner| is_absent(&owner.location))
     }
 }
