@@ -197,7 +197,7 @@ fn a_write_is_made_by_its_retry_if_only_the_node_that_replays_it_has_seen_it_ski
 
 #[test]
 fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
-    simulate(1, || {
+    simulate(8, || {
         let (scene, [dies, next, hangs, last]) = Scene::of("");
         let first = write(1, &scene.key, Some(b"99"), None);
         let (result, is_retry) = (attempt(dies, [first.clone()]), Some(true));

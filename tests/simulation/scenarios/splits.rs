@@ -143,7 +143,7 @@ fn a_network_serves_after_each_node_was_cut_off_or_stopped_in_turn() {
 
 #[test]
 fn the_larger_side_serves_within_five_seconds() {
-    simulate(1, || {
+    simulate(6, || {
         let nodes = any(&[3, 4, 5]);
         let (cluster, workload) = loaded(nodes, any(&["", "--data"]));
         let all = cluster.running();
