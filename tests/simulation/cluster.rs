@@ -13,7 +13,7 @@ use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{HeldCopy, NodeStats, Phase, StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
-use thrifty_p2p::locator::TLocatorSyncClient;
+use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 use thrifty_p2p::programs::storeserver;
 use thrifty_p2p::rpc::dialer::{self, Dialer, Input, Output};
 use thrifty_p2p::status::store::StoreStatus;
@@ -156,6 +156,23 @@ impl Cluster {
 
     pub fn kill(&self, host: Host) {
         self.signal(host, "kills", kernel::kill);
+    }
+
+    /// Kills nodes, and tells the others what a node on the same machine would prove: that they have exited.
+    pub fn kill_with_proof(&self, hosts: &[Host]) {
+        hosts.iter().for_each(|host| self.kill(*host));
+        let survivors = self.running();
+        let mut gossip = call(survivors[0], |node| node.members()).unwrap();
+        let is_killed = |member: &&mut Member| {
+            let is_at = |host: &Host| member.location == Some((&location(*host)).into());
+            hosts.iter().any(is_at)
+        };
+        for member in gossip.members.iter_mut().flatten().filter(is_killed) {
+            (member.status, member.has_ended) = (Some(Status::DOWN), Some(true));
+        }
+        for host in &survivors[1..] {
+            call(*host, |node| node.exchange(gossip.clone())).unwrap();
+        }
     }
 
     /// The host stays silent until a node is started on it.

@@ -72,6 +72,10 @@ impl Absences {
         self.0.remove(member).is_some()
     }
 
+    pub fn contains(&self, member: &Location) -> bool {
+        self.0.contains_key(member)
+    }
+
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Location> {
         self.0.keys()
     }

@@ -84,14 +84,7 @@ impl HiddenKeys {
         if self.absent_count() == 0 {
             return Ok(());
         }
-        let is_absent = |member: &Location| {
-            self.view.out_of_reach().contains(member)
-                || self
-                    .absences
-                    .lock()
-                    .members()
-                    .any(|absent| absent == member)
-        };
+        let is_absent = |member: &Location| self.is_absent(member);
         let routing = self.view.routing();
         match &*self.leftovers.load() {
             Some(leftovers) if leftovers.include(key, entry.version, &routing, is_absent) => {
@@ -99,6 +92,10 @@ impl HiddenKeys {
             }
             _ => Ok(()),
         }
+    }
+
+    fn is_absent(&self, member: &Location) -> bool {
+        self.view.out_of_reach().contains(member) || self.absences.lock().contains(member)
     }
 
     fn absent_count(&self) -> usize {

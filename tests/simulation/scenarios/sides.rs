@@ -235,6 +235,18 @@ fn no_write_takes_a_key_for_missing_while_all_its_replicas_are_away() {
 }
 
 #[test]
+fn a_key_is_not_missing_after_a_proven_crash_of_its_replicas_until_one_is_declared_gone() {
+    simulate(2, || {
+        let (scene, [one, two, three, stays, _]) = Scene::of("--data");
+        scene.kill_with_proof(&[one, two, three]);
+        scene.settle();
+        assert_eq!(scene.read(stays), None);
+        scene.declare_gone(one);
+        assert_eq!(client(stays).get(scene.key.as_bytes()).unwrap(), None);
+    });
+}
+
+#[test]
 fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
     simulate_seeds(4, |seed| {
         let options = format!("--data {}", MODES[seed as usize % 2]);
