@@ -514,6 +514,18 @@ struct RebalanceStatus {
     17: optional bool holds_store,
     /** True if the sender may have writes from another side of a network partition that are not merged yet. */
     18: optional bool brings_writes,
+    /** The latest processes whose keys the sender holds. They include the sender once it is synced. */
+    19: optional list<NodeId> synced_as,
+}
+
+/** The members that a placement has lost before their keys were copied. */
+struct Gap {
+    1: list<NodeId> placement,
+    2: list<NodeId> lost,
+    /** The lost members that may still return. */
+    3: list<NodeId> awaited,
+    /** The cluster time at which the first loss was noticed. */
+    4: i64 noticed_at,
 }
 
 /** The placements that an admitted node is using. A joining node adopts them. */
@@ -530,6 +542,7 @@ struct PlacementHistory {
     7: optional i64 restored_settlement,
     /** The generation of the process that began the restore, which doubles as a timestamp. */
     8: optional i64 restored_at,
+    9: optional list<Gap> gaps,
 }
 
 /** The reply to `rebalance_status`: the node's own status, and its history if that was requested. */

@@ -3558,6 +3558,8 @@ pub struct RebalanceStatus {
   pub holds_store: Option<bool>,
   /// True if the sender may have writes from another side of a network partition that are not merged yet.
   pub brings_writes: Option<bool>,
+  /// The latest processes whose keys the sender holds. They include the sender once it is synced.
+  pub synced_as: Option<Vec<NodeId>>,
 }
 
 impl RebalanceStatus {
@@ -3581,6 +3583,7 @@ impl RebalanceStatus {
       feature_level: None,
       holds_store: None,
       brings_writes: None,
+      synced_as: None,
     }
   }
 }
@@ -3606,6 +3609,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_16: Option<i32> = None;
     let mut f_17: Option<bool> = None;
     let mut f_18: Option<bool> = None;
+    let mut f_19: Option<Vec<NodeId>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3691,6 +3695,16 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_bool()?;
           f_18 = Some(val);
         },
+        19 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
+          }
+          i_prot.read_list_end()?;
+          f_19 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3717,6 +3731,7 @@ impl TSerializable for RebalanceStatus {
       feature_level: f_16,
       holds_store: f_17,
       brings_writes: f_18,
+      synced_as: f_19,
     };
     Ok(ret)
   }
@@ -3817,6 +3832,15 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.synced_as {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 19))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3843,6 +3867,147 @@ impl Default for RebalanceStatus {
       feature_level: Some(0),
       holds_store: Some(false),
       brings_writes: Some(false),
+      synced_as: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// Gap
+//
+
+/// The members that a placement has lost before their keys were copied.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Gap {
+  pub placement: Option<Vec<NodeId>>,
+  pub lost: Option<Vec<NodeId>>,
+  /// The lost members that may still return.
+  pub awaited: Option<Vec<NodeId>>,
+  /// The cluster time at which the first loss was noticed.
+  pub noticed_at: Option<i64>,
+}
+
+impl Gap {
+  pub fn new<F1, F2, F3, F4>(placement: F1, lost: F2, awaited: F3, noticed_at: F4) -> Gap where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<Vec<NodeId>>>, F4: Into<Option<i64>> {
+    Gap {
+      placement: placement.into(),
+      lost: lost.into(),
+      awaited: awaited.into(),
+      noticed_at: noticed_at.into(),
+    }
+  }
+}
+
+impl TSerializable for Gap {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Gap> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_3: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_4: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
+          }
+          i_prot.read_list_end()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Gap {
+      placement: f_1,
+      lost: f_2,
+      awaited: f_3,
+      noticed_at: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.placement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.lost {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.awaited {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.noticed_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Gap {
+  fn default() -> Self {
+    Gap{
+      placement: Some(Vec::new()),
+      lost: Some(Vec::new()),
+      awaited: Some(Vec::new()),
+      noticed_at: Some(0),
     }
   }
 }
@@ -3866,6 +4031,7 @@ pub struct PlacementHistory {
   pub restored_settlement: Option<i64>,
   /// The generation of the process that began the restore, which doubles as a timestamp.
   pub restored_at: Option<i64>,
+  pub gaps: Option<Vec<Gap>>,
 }
 
 impl PlacementHistory {
@@ -3879,6 +4045,7 @@ impl PlacementHistory {
       restored: restored.into(),
       restored_settlement: restored_settlement.into(),
       restored_at: restored_at.into(),
+      gaps: None,
     }
   }
 }
@@ -3894,6 +4061,7 @@ impl TSerializable for PlacementHistory {
     let mut f_6: Option<Vec<NodeId>> = None;
     let mut f_7: Option<i64> = None;
     let mut f_8: Option<i64> = None;
+    let mut f_9: Option<Vec<Gap>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3906,13 +4074,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_19: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_23: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_19.push(list_elem_20);
+              let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_23.push(list_elem_24);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_19);
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3937,8 +4105,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -3950,6 +4118,16 @@ impl TSerializable for PlacementHistory {
         8 => {
           let val = i_prot.read_i64()?;
           f_8 = Some(val);
+        },
+        9 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_26 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
+          }
+          i_prot.read_list_end()?;
+          f_9 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -3967,6 +4145,7 @@ impl TSerializable for PlacementHistory {
       restored: f_6,
       restored_settlement: f_7,
       restored_at: f_8,
+      gaps: f_9,
     };
     Ok(ret)
   }
@@ -4025,6 +4204,15 @@ impl TSerializable for PlacementHistory {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.gaps {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 9))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4041,6 +4229,7 @@ impl Default for PlacementHistory {
       restored: Some(Vec::new()),
       restored_settlement: Some(0),
       restored_at: Some(0),
+      gaps: Some(Vec::new()),
     }
   }
 }
@@ -4277,9 +4466,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_22 = i_prot.read_i32()?;
-            let map_val_23 = i_prot.read_i64()?;
-            val.insert(map_key_22, map_val_23);
+            let map_key_27 = i_prot.read_i32()?;
+            let map_val_28 = i_prot.read_i64()?;
+            val.insert(map_key_27, map_val_28);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -4397,8 +4586,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4411,8 +4600,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = i_prot.read_i64()?;
-            val.push(list_elem_25);
+            let list_elem_30 = i_prot.read_i64()?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4553,8 +4742,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_31 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4571,8 +4760,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = i_prot.read_i32()?;
-            val.push(list_elem_27);
+            let list_elem_32 = i_prot.read_i32()?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4581,8 +4770,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = i_prot.read_i32()?;
-            val.push(list_elem_28);
+            let list_elem_33 = i_prot.read_i32()?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -4877,8 +5066,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_34 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5001,8 +5190,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = i_prot.read_bytes()?;
-            val.push(list_elem_30);
+            let list_elem_35 = i_prot.read_bytes()?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5321,8 +5510,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_36 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5331,8 +5520,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_37 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5608,8 +5797,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = i_prot.read_i64()?;
-            val.push(list_elem_33);
+            let list_elem_38 = i_prot.read_i64()?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5801,8 +5990,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = i_prot.read_i64()?;
-            val.push(list_elem_34);
+            let list_elem_39 = i_prot.read_i64()?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5811,8 +6000,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -5821,8 +6010,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -5831,8 +6020,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -5841,8 +6030,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -10925,8 +11114,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_44 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11001,8 +11190,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_45 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -11070,8 +11259,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_46 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11146,8 +11335,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_47 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -11215,8 +11404,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = i_prot.read_bytes()?;
-            val.push(list_elem_43);
+            let list_elem_48 = i_prot.read_bytes()?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -11291,8 +11480,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_49 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -12232,8 +12421,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_50 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12378,8 +12567,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_51 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12754,8 +12943,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_52 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -13034,8 +13223,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_53 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13110,8 +13299,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_54 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -13181,8 +13370,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_bytes()?;
-            val.push(list_elem_50);
+            let list_elem_55 = i_prot.read_bytes()?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13266,8 +13455,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_56 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -37,6 +37,7 @@ pub(crate) mod status;
 mod time;
 mod timekeeper;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -255,6 +256,12 @@ impl Node {
     /// while it was running, or 0 if that has never happened.
     pub(crate) fn cut_off_at(&self) -> i64 {
         self.shared.state.lock().cut_off_at
+    }
+
+    /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
+    /// returns those that are proven to have exited, until an operator declares them gone.
+    pub(crate) fn expected_members(&self, counts_exited: bool) -> BTreeSet<Location> {
+        self.read(|membership| membership.expected(counts_exited).cloned().collect())
     }
 
     /// Returns the location and generation of each down member whose process is proven to have exited.

@@ -114,10 +114,6 @@ impl Restart {
             let took = began.elapsed().as_secs_f64();
             info!("loaded {keys} of the cluster {network} from {path} in {took:.2} s");
             saved = state.saved.clone();
-            let members = saved.placement.iter().flat_map(|known| known.members());
-            self.guard
-                .hidden
-                .expect_members(members.map(|node| node.location.clone()));
             let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
             self.view.rebalance().agree_on(replicas, stops_on_split);
         }

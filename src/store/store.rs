@@ -84,7 +84,7 @@ impl Store {
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
         let confirmations = Confirmations::new(&view);
-        let guard = PartitionGuard::new(&view, &storage, &throttle, &confirmations);
+        let guard = PartitionGuard::new(&view, &throttle, &confirmations);
         let legacy = LegacyNodes::new(&view, &storage);
         let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy);
         let dedup = Deduplicator::new(&view, &peers, &storage, &lookup);

@@ -162,16 +162,16 @@ impl Cluster {
     pub fn kill_with_proof(&self, hosts: &[Host]) {
         hosts.iter().for_each(|host| self.kill(*host));
         let survivors = self.running();
-        let mut gossip = call(survivors[0], |node| node.members()).unwrap();
         let is_killed = |member: &&mut Member| {
             let is_at = |host: &Host| member.location == Some((&location(*host)).into());
             hosts.iter().any(is_at)
         };
-        for member in gossip.members.iter_mut().flatten().filter(is_killed) {
-            (member.status, member.has_ended) = (Some(Status::DOWN), Some(true));
-        }
-        for host in &survivors[1..] {
-            call(*host, |node| node.exchange(gossip.clone())).unwrap();
+        for (sender, receiver) in survivors.iter().zip(survivors.iter().cycle().skip(1)) {
+            let mut gossip = call(*sender, |node| node.members()).unwrap();
+            for member in gossip.members.iter_mut().flatten().filter(is_killed) {
+                (member.status, member.has_ended) = (Some(Status::DOWN), Some(true));
+            }
+            call(*receiver, |node| node.exchange(gossip)).unwrap();
         }
     }
 

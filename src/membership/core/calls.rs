@@ -95,15 +95,10 @@ impl Membership {
         if self.table.tombstones() == 0 {
             return None;
         }
-        let is_new = |it: &Member| {
-            self.declared_gone
-                .get(&it.location)
-                .is_none_or(|(last, _)| it.incarnation > *last)
-        };
         let ended = self
             .table
             .iter()
-            .filter(|it| self.has_ended(it) && is_new(it));
+            .filter(|it| self.has_ended(it) && !self.is_declared_gone(it));
         let ended: Vec<&Member> = ended.collect();
         Some(self.rng.choose(&ended)?.location.clone())
     }

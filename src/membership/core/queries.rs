@@ -99,6 +99,24 @@ impl Membership {
             .map(|(location, since)| (location, *since))
     }
 
+    /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
+    /// returns those that are proven to have exited, until an operator declares them gone.
+    pub fn expected(&self, counts_exited: bool) -> impl Iterator<Item = &Location> {
+        let is_expected = move |member: &&Member| {
+            if self.has_ended(member) {
+                return counts_exited && !self.is_declared_gone(member);
+            }
+            member.status != Status::Left && !member.is_legacy()
+        };
+        self.members().filter(is_expected).map(|it| &it.location)
+    }
+
+    /// Returns true if an operator has declared the member gone since it last changed its record.
+    pub(super) fn is_declared_gone(&self, member: &Member) -> bool {
+        let declared = self.declared_gone.get(&member.location);
+        declared.is_some_and(|(incarnation, _)| member.incarnation <= *incarnation)
+    }
+
     /// Returns true if this location is on the ring and is a legacy node.
     pub fn is_legacy(&self, location: &Location) -> bool {
         let record = self.table.get(location).filter(|member| member.is_legacy());

@@ -8,6 +8,7 @@
 //! Every change to the rebalance publishes a new snapshot and wakes the threads that are waiting for one.
 //! Stopping the store wakes them too.
 
+use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -223,6 +224,12 @@ impl View {
         let (mut silent, faults) = (self.out_of_reach(), self.node.members_out_of_service());
         silent.retain(|member| !faults.contains_key(member));
         silent
+    }
+
+    /// Returns the members that are running or may come back with their keys. A member that has exited can do so
+    /// only from a data directory, which it is assumed to have if this node has one.
+    pub fn expected_members(&self) -> BTreeSet<Location> {
+        self.node.expected_members(self.storage.disk().is_durable())
     }
 
     /// Returns the latest membership revision that has been applied to the rebalance.

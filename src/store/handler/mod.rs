@@ -170,9 +170,9 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn declare_member_gone(&self, location: &Location) -> bool {
-        self.consensus.declare_gone(location)
+        self.guard.hidden.members_away().contains(location)
+            | self.consensus.declare_gone(location)
             | self.view.node.declare_gone(location)
-            | self.guard.hidden.declare_gone(location)
             | self.view.rebalance().give_up_writes_of(location)
     }
 

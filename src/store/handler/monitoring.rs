@@ -177,17 +177,11 @@ fn primary_keys(store: &Store) -> usize {
 /// Returns the members that may be on the other side of a network partition, or that this node is waiting for.
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
-    let mut crashed = Vec::new();
-    if store.guard.hidden.check_missing().is_err() {
-        let ended = store.view.node.ended();
-        crashed = store.guard.hidden.awaited_members();
-        crashed.retain(|member| ended.iter().any(|(location, _)| location == member));
-    }
     let all = [
         store.view.silent_members(),
         store.view.agreement.awaited(),
         awaited,
-        crashed,
+        Vec::from_iter(store.guard.hidden.members_away()),
     ];
     all.into_iter().flatten().collect()
 }

@@ -64,6 +64,7 @@ impl Members {
             self.view.silent_members().into_iter().collect(),
             has_out_of_service,
         );
+        rebalance.set_expected_members(self.view.expected_members(), self.view.node.time());
         let mut removed = Vec::new();
         if let Some(lease_status) = self.view.agreement.lease_status() {
             let (authority, members) = by_consensus(&lease_status);

@@ -107,9 +107,11 @@ impl Sweeper {
         self.resolve_pending_writes(|key| !current.owns(me, key, replicas));
         // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
-        // An unreachable member may return with an older value, which only the tombstone can override. If
-        // the rebalance has not caught up with the membership, such a member may just have returned.
-        let may_return = self.view.node.out_of_reach_count() > 0 || !self.view.knows_members();
+        // An unreachable or awaited member may return with an older value, which only the tombstone can
+        // override. If the rebalance has not caught up with the membership, such a member may just have returned.
+        let may_return = self.view.node.out_of_reach_count() > 0
+            || routing.gap_members().next().is_some()
+            || !self.view.knows_members();
         // The table calls `keep` under a stripe's lock. The removals are collected here and written to disk
         // after the lock is released.
         let removed = RefCell::new(Vec::new());

@@ -18,7 +18,6 @@ use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::placement::NodeId;
-use crate::store::storage::Storage;
 use crate::sys::Instant;
 
 /// The reason that a node without a quorum gives when it refuses a call.
@@ -42,13 +41,12 @@ pub(crate) struct PartitionGuard {
 impl PartitionGuard {
     pub fn new(
         view: &Arc<View>,
-        storage: &Arc<Storage>,
         throttle: &Arc<Throttle>,
         confirmations: &Arc<Confirmations>,
     ) -> Arc<PartitionGuard> {
         Arc::new(PartitionGuard {
             view: view.clone(),
-            hidden: HiddenKeys::new(view, storage),
+            hidden: HiddenKeys::new(view),
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
             search_deadline: OnceLock::default(),

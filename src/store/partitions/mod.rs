@@ -11,10 +11,8 @@
 //! In both modes, `guard` refuses the calls that this node may not serve, and `hidden_keys` recognizes the keys that
 //! absent members may hold. This module depends on `cluster` and `storage`.
 
-mod absences;
 pub(super) mod confirmations;
 pub(super) mod guard;
 pub(super) mod hidden_keys;
-mod leftovers;
 pub mod losses;
 pub mod quorum;

@@ -80,12 +80,14 @@ impl Fetcher {
     /// still answers for the key. Returns None otherwise, and the caller must then use
     /// [`fetch_until`](Fetcher::fetch_until). Never blocks.
     pub fn lasting_entry(&self, key: Key<'_>) -> Option<Entry> {
+        if self.view.routing().is_in_gap(key, None) {
+            return None;
+        }
         let held = self.storage.table.look_up(key)?;
         // A pending write must be waited for, and an expired value must be deleted. Both would block.
         if !held.is_finished || held.entry.expires_at().is_some() {
             return None;
         }
-        self.guard.hidden.check_entry(key, Some(&held.entry)).ok()?;
         // The caller checked the route before this read. The thread may have been paused since then, and if
         // the node has been replaced in the meantime, its entry may be stale.
         if self.view.read_route(key) != ReadRoute::Local {
@@ -98,6 +100,9 @@ impl Fetcher {
     /// Like [`lasting_entry`](Fetcher::lasting_entry), but for a caller that wants only the value. It therefore
     /// also answers for a value that expires later, and for a missing key.
     pub fn value_at_hand(&self, key: Key<'_>) -> Option<Option<Value>> {
+        if self.view.routing().is_in_gap(key, None) {
+            return None;
+        }
         let entry = match self.storage.table.look_up(key) {
             Some(held) if !held.is_finished => return None,
             held => held.map(|held| held.entry),
@@ -120,11 +125,11 @@ impl Fetcher {
         on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
     ) {
         let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());
-        let returns = self.guard.hidden.returns();
+        let returns = self.view.routing().returns();
         self.lookup.start_read(key, route, move |answer| {
             if let Some(entry) = answer
                 && fetcher.is_final_answer(Key::new(&owned_key), entry.as_ref())
-                && fetcher.guard.hidden.returns() == returns
+                && fetcher.view.routing().returns() == returns
             {
                 log_found(&owned_key, entry.as_ref());
                 on_done(Ok(entry.map(|entry| fetcher.with_expiry_date(entry))));
@@ -152,7 +157,7 @@ impl Fetcher {
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
         self.guard.admit_call()?;
-        let (deadline, returns) = (call_deadline(), self.guard.hidden.returns());
+        let (deadline, returns) = (call_deadline(), self.view.routing().returns());
         let first = self.lookup.read_first(&keys, deadline)?;
         let mut entries = self.without_expired(&keys[..first.len()], first, returns, deadline)?;
         cut_to_reply(&mut entries);
@@ -175,13 +180,13 @@ impl Fetcher {
         keys: &[Key<'_>],
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
-        let returns = self.guard.hidden.returns();
+        let returns = self.view.routing().returns();
         let entries = self.lookup.read_latest(keys, deadline, true)?;
         self.without_expired(keys, entries, returns, deadline)
     }
 
     /// Turns the `entries` that have been read for `keys` into the entries that a client may see. `returns` is
-    /// the guard's count of returned members from before that read.
+    /// the routing's count of returns from before that read.
     fn without_expired(
         &self,
         keys: &[Key<'_>],
@@ -208,15 +213,16 @@ impl Fetcher {
             }
             // If absent members may hold a key's real entry, it is read again once they have returned.
             let mut found = keys.iter().zip(&entries);
-            if found
-                .any(|(key, entry)| self.guard.hidden.check_entry(*key, entry.as_ref()).is_err())
+            let hidden = &self.guard.hidden;
+            if let Some((key, entry)) =
+                found.find(|(key, entry)| hidden.check_entry(**key, entry.as_ref()).is_err())
             {
-                self.guard.hidden.wait_for_missing(deadline)?;
-            } else if expired.is_empty() && self.guard.hidden.returns() == returns {
+                hidden.wait_for_entry(*key, entry.as_ref(), deadline)?;
+            } else if expired.is_empty() && self.view.routing().returns() == returns {
                 break;
             }
             self.expiry.expire(expired.into_iter(), deadline)?;
-            returns = self.guard.hidden.returns();
+            returns = self.view.routing().returns();
             entries = self.lookup.read_latest(keys, deadline, true)?;
         }
         let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));

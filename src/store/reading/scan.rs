@@ -191,7 +191,7 @@ impl Scanner {
         }
         // A listing that omits a key reports that key as missing, so it needs the same check as a read. The error
         // is sent as an application exception, at which callers give up. They would keep retrying a `Refused`.
-        self.guard.hidden.check_missing().map_err(String::from)?;
+        self.guard.hidden.check_all_keys().map_err(String::from)?;
         Ok(routing)
     }
 }

@@ -62,6 +62,7 @@ impl Rebalance {
         routing.replace_list(history.placements);
         routing.read_placement = routing.placement(history.read_placement_id).cloned();
         routing.holds_read_placement = false;
+        routing.gaps = history.gaps;
         self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored, Some(history.heard_at));
         // Members have so far confirmed only the old list. They must confirm the new list to admit this node.

@@ -37,6 +37,7 @@ impl Rebalance {
             feature_level: FEATURE_LEVEL,
             holds_store: self.holds_store(),
             brings_writes: self.brings_writes(),
+            synced_as: self.synced_as.clone(),
         }
     }
 
@@ -53,6 +54,7 @@ impl Rebalance {
             stops_on_split: self.stops_on_split(),
             switch_number: self.switch_number,
             restored: self.restored.clone(),
+            gaps: self.gaps.clone(),
             heard_at: 0,
         })
     }

@@ -64,6 +64,8 @@
 //! | `transfer` | Which keys a puller requests, and which keys a source sends. |
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
 //! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
+//! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
+//! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
 //! | `saved`, `restore` | What a node saves on disk, and how a cluster restarts from its disks. |
 //! | `routing` | The snapshot of the state that is used to route requests. |
 //! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
@@ -75,6 +77,7 @@
 mod admission;
 mod agreed;
 mod exchange;
+mod gaps;
 mod merge;
 mod outdated;
 mod restore;
@@ -90,6 +93,7 @@ mod tests;
 mod ticket;
 mod transfer;
 
+pub use gaps::Gap;
 pub use routing::{ReadRoute, Routing};
 pub use saved::{LostKeys, Reload, Restored, Saved, Used};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};

@@ -29,7 +29,7 @@ impl Rebalance {
         let saved = self.storage.as_ref().map(|storage| &storage.saved);
         let has_directory =
             saved.is_some_and(|saved| saved.placement.is_some() || !saved.processes.is_empty());
-        (self.was_synced || has_directory) && self.outdated_by.is_empty()
+        (!self.synced_as.is_empty() || has_directory) && self.outdated_by.is_empty()
     }
 
     /// Returns true if this node is outdated, and no peer is known to have the writes that it has missed.

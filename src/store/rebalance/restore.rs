@@ -28,11 +28,13 @@
 //!
 //! In all other cases the running cluster's data takes precedence, because the cluster has already copied
 //! the returning node's keys from other replicas. There is one exception. If all replicas that the node
-//! knew for a key are gone, and the node was away for less than 50 minutes, it gives the cluster its own copy
-//! of the key. The cluster remembers deletions for an hour, so this cannot bring a deleted key back.
+//! knew for a key are gone, it gives the cluster its own copy of the key, provided that the cluster has been
+//! waiting for it or that it was away for less than 50 minutes. The cluster remembers deletions while it waits,
+//! and otherwise for an hour, so this cannot bring a deleted key back.
 
 use std::sync::Arc;
 
+use super::gaps::Gap;
 use super::saved::{DiskState, LostKeys, Reload, Restored, Saved, Used};
 use super::state::Rebalance;
 use crate::store::placement::{NodeId, Placement};
@@ -45,6 +47,7 @@ impl Rebalance {
     /// Records that this node has a data directory, and the state that was saved in it.
     pub fn use_storage(&mut self, saved: Saved, used: Used) {
         self.switch_number = self.switch_number.max(saved.switch_number);
+        self.synced_as.clone_from(&saved.processes);
         self.storage = Some(DiskState {
             saved,
             used,
@@ -274,17 +277,17 @@ impl Rebalance {
         self.restored = restored;
     }
 
-    /// Returns the read placement if the cluster has been waiting for this node's directory. That is the case
-    /// if the members are chosen by consensus and the directory belongs to a member of the read placement. A
-    /// waiting cluster keeps its tombstones, so the directory is safe to use after an absence of any length.
+    /// Returns the placement for whose keys the cluster has been waiting, if this node's directory holds some of
+    /// them. That is the read placement under consensus, and otherwise the placement of a gap. A waiting cluster
+    /// keeps its tombstones, so the directory is safe to use after an absence of any length.
     fn awaiting_placement(&self) -> Option<&Arc<Placement>> {
         let saved = &self.storage.as_ref()?.saved;
         let read = self.read_placement.as_ref()?;
         if self.is_agreed && saved.holds_keys_of(read) {
-            Some(read)
-        } else {
-            None
+            return Some(read);
         }
+        let has_lost = |gap: &&Gap| saved.processes.iter().any(|it| gap.lost.contains(it));
+        self.gaps.iter().find(has_lost).map(|gap| &gap.placement)
     }
 
     /// Returns the keys that the cluster may have lost because all their replicas are gone. Returns None if

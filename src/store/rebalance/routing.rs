@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, fence};
 
 use super::Phase;
+use super::gaps::Gap;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::location::Location;
 use crate::store::features::Feature;
 use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::versions::writer_of;
+use crate::store::versions::{Entry, writer_of};
 
 /// The node that answers a read of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,6 +75,10 @@ pub struct Routing {
     pub(super) merging_nodes: Vec<NodeId>,
     /// The members that have returned from another side, and may still be serving that side's keys.
     pub(super) still_apart: Vec<NodeId>,
+    /// The losses of the read placement, and the earlier losses whose members may still return.
+    pub(super) gaps: Vec<Gap>,
+    /// How often a gap has stopped waiting for a member.
+    pub(super) returns: u64,
     /// The members that this node is waiting for before the cluster can be restored from disk.
     pub(super) missing: Vec<NodeId>,
     /// The members that had the writes which this node has missed, if no peer has those writes.
@@ -111,6 +116,8 @@ impl Routing {
             has_written_apart: Arc::default(),
             merging_nodes: Vec::new(),
             still_apart: Vec::new(),
+            gaps: Vec::new(),
+            returns: 0,
             missing: Vec::new(),
             lost_sources: Vec::new(),
             feature_levels: BTreeMap::new(),
@@ -211,6 +218,24 @@ impl Routing {
     /// Returns true if the process is neither this node nor one of its active peers.
     pub fn is_gone(&self, node: &NodeId) -> bool {
         *node != self.me && !self.active_peers.contains(node)
+    }
+
+    /// Returns true if a lost member may hold the real entry of `key`, for which a lookup has found `entry`.
+    pub fn is_in_gap(&self, key: Key<'_>, entry: Option<&Entry>) -> bool {
+        let replicas = self.replicas.unwrap_or(1);
+        self.gaps.iter().any(|gap| gap.hides(key, entry, replicas))
+    }
+
+    /// Returns the lost members that may bring keys back which no other member has.
+    pub fn gap_members(&self) -> impl Iterator<Item = &Location> {
+        let awaited = self.gaps.iter().flat_map(|gap| &gap.awaited);
+        awaited.map(|node| &node.location)
+    }
+
+    /// Returns a number that changes when keys leave a gap. A lookup that began before the change may have missed
+    /// the keys that a member has brought back, and must be repeated.
+    pub fn returns(&self) -> u64 {
+        self.returns
     }
 
     /// Returns the members that are still missing while the cluster waits to be restored from disk. The

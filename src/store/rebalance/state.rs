@@ -87,8 +87,13 @@ pub struct Rebalance {
     pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
-    /// Whether this node has reached the `Synced` phase as a member at least once.
-    pub(super) was_synced: bool,
+    /// The latest processes whose keys this node holds: those that its directory lists, and those as which it has
+    /// reached the `Synced` phase since it started.
+    pub(super) synced_as: Vec<NodeId>,
+    /// The members that are running or may come back with their keys.
+    pub(super) expected_members: BTreeSet<Location>,
+    /// The cluster time at which the caller last reported those members.
+    pub(super) now: i64,
     /// The members that continued without this node while it was out of service. Empty once it is synced again.
     pub(super) outdated_by: BTreeSet<Location>,
     pub(super) has_members_out_of_service: bool,
@@ -133,7 +138,9 @@ impl Rebalance {
             attempt_id: 0,
             sources: BTreeMap::new(),
             switch_number: 0,
-            was_synced: false,
+            synced_as: Vec::new(),
+            expected_members: BTreeSet::new(),
+            now: 0,
             outdated_by: BTreeSet::new(),
             has_members_out_of_service: false,
             silent_members: BTreeSet::new(),

@@ -12,8 +12,17 @@ use super::status::Phase;
 use crate::location::Location;
 use crate::store::placement::{NodeId, Placement};
 
-/// The maximum number of processes (runs of this node) that are listed in a data directory's saved state.
+/// The maximum number of processes (runs of this node) that a status or a data directory lists.
 const MAX_PROCESSES: usize = 16;
+
+/// Returns the latest `processes`, followed by `me`.
+fn with_process(processes: &[NodeId], me: &NodeId) -> Vec<NodeId> {
+    let mut processes = processes.to_vec();
+    processes.retain(|process| process != me);
+    processes.push(me.clone());
+    processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
+    processes
+}
 
 impl Rebalance {
     /// Starts a new cluster with this node as its first member. The replication factor is `replicas`,
@@ -144,11 +153,8 @@ impl Rebalance {
         // Peers may switch their reads to the new placement as soon as this node reports that it is synced. A
         // restart from disk must then be able to tell that this directory holds the keys of this process.
         if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
-            let mut processes = saved.processes.clone();
-            processes.push(self.me.clone());
-            processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
             return Some(Saved {
-                processes,
+                processes: with_process(&saved.processes, &self.me),
                 ..saved.clone()
             });
         }
@@ -195,7 +201,9 @@ impl Rebalance {
     /// waiting for a write to end, so the caller must also call this method when such a write ends.
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
+        self.record_losses();
         self.make_transitions();
+        self.close_gaps();
         if before != (self.phase, self.is_serving()) {
             self.changes += 1;
         }
@@ -245,7 +253,7 @@ impl Rebalance {
             self.routing.synced.insert(current);
             self.routing.holds_read_placement |= self.reads_by_current();
             if self.current().contains(&self.me) {
-                self.was_synced = true;
+                self.synced_as = with_process(&self.synced_as, &self.me);
                 self.outdated_by.clear();
             }
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::gaps::Gap;
 use super::saved::{Restored, Saved};
 use crate::store::placement::{NodeId, Placement};
 
@@ -62,6 +63,8 @@ pub struct RebalanceStatus {
     pub holds_store: bool,
     /// Whether the sender may have acknowledged writes that some of the present members never saw.
     pub brings_writes: bool,
+    /// The latest processes whose keys the sender holds. They include the sender once it is synced.
+    pub synced_as: Vec<NodeId>,
 }
 
 /// The placement list and the cluster settings, which an admitted node sends to a joining node.
@@ -79,6 +82,8 @@ pub struct PlacementHistory {
     pub switch_number: u64,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
     pub restored: Option<Restored>,
+    /// The losses of members that may have held the only replicas of some keys.
+    pub gaps: Vec<Gap>,
     /// When this node received the history, in milliseconds since 1970. It is 0 in a node's own history.
     pub heard_at: i64,
 }

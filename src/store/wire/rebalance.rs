@@ -3,12 +3,15 @@
 //! Three Thrift fields keep their released names, which differ from the names in the code: `settlement` is
 //! the switch number, `lives` lists processes, and `gave_up` means that the sender considers the receiver gone.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{DecodeError, MAX_LISTED_NODES, members};
 use crate::diststore as wire;
 use crate::store::placement::{NodeId, Placement};
-use crate::store::rebalance::{Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved};
+use crate::store::rebalance::{
+    Gap, Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved,
+};
 use crate::store::table::{BUCKETS, Cursor, Digests, STRIPES};
 
 /// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
@@ -74,6 +77,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             feature_level: Some(status.feature_level),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
+            synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
         }
     }
 }
@@ -83,6 +87,12 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
 
     fn try_from(status: wire::RebalanceStatus) -> Result<RebalanceStatus, DecodeError> {
         let ids = status.placement_ids.unwrap_or_default().into_iter();
+        let synced_as = status.synced_as.unwrap_or_default();
+        if synced_as.len() > MAX_SAVED_NODES {
+            return Err(format!(
+                "the status lists more than {MAX_SAVED_NODES} processes"
+            ));
+        }
         Ok(RebalanceStatus {
             sender: sender(status.sender)?,
             placement_id: status.placement_id.unwrap_or(0) as u64,
@@ -105,6 +115,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             feature_level: status.feature_level.unwrap_or(0),
             holds_store: status.holds_store.unwrap_or(true),
             brings_writes: status.brings_writes.unwrap_or(false),
+            synced_as: nodes(synced_as)?,
         })
     }
 }
@@ -157,6 +168,7 @@ impl From<&PlacementHistory> for wire::PlacementHistory {
                 .as_ref()
                 .map(|from| from.switch_number as i64),
             restored_at: history.restored.as_ref().map(|from| from.at),
+            gaps: Some(history.gaps.iter().map(Into::into).collect()),
         }
     }
 }
@@ -167,7 +179,12 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
     fn try_from(history: wire::PlacementHistory) -> Result<PlacementHistory, DecodeError> {
         let placements = history.placements.unwrap_or_default();
         let restored = history.restored.as_ref().map_or(0, Vec::len);
-        let listed = placements.iter().map(Vec::len).sum::<usize>() + restored;
+        let gaps = history.gaps.unwrap_or_default();
+        let in_gaps = gaps
+            .iter()
+            .flat_map(|gap| [&gap.placement, &gap.lost, &gap.awaited]);
+        let lists = placements.iter().chain(in_gaps.flatten());
+        let listed = lists.map(Vec::len).sum::<usize>() + restored + gaps.len();
         if listed > MAX_LISTED_NODES {
             return Err(format!(
                 "the placements list {listed} members; at most {MAX_LISTED_NODES} are accepted"
@@ -194,11 +211,36 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
         Ok(PlacementHistory {
             switch_number: history.settlement.unwrap_or(0) as u64,
             restored: history.restored.map(restored).transpose()?,
+            gaps: gaps
+                .into_iter()
+                .map(Gap::try_from)
+                .collect::<Result<_, _>>()?,
             heard_at: 0,
             placements,
             read_placement_id,
             replicas,
             stops_on_split: history.stops_on_split.unwrap_or(false),
+        })
+    }
+}
+
+impl From<&Gap> for wire::Gap {
+    fn from(gap: &Gap) -> wire::Gap {
+        let lost: Vec<wire::NodeId> = gap.lost.iter().map(Into::into).collect();
+        let awaited: Vec<wire::NodeId> = gap.awaited.iter().map(Into::into).collect();
+        wire::Gap::new(members(&gap.placement), lost, awaited, gap.noticed_at)
+    }
+}
+
+impl TryFrom<wire::Gap> for Gap {
+    type Error = DecodeError;
+
+    fn try_from(gap: wire::Gap) -> Result<Gap, DecodeError> {
+        Ok(Gap {
+            placement: placement(gap.placement.unwrap_or_default())?,
+            lost: BTreeSet::from_iter(nodes(gap.lost.unwrap_or_default())?),
+            awaited: BTreeSet::from_iter(nodes(gap.awaited.unwrap_or_default())?),
+            noticed_at: gap.noticed_at.unwrap_or(0).max(0),
         })
     }
 }

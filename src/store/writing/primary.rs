@@ -126,7 +126,7 @@ impl Primary {
             // larger than the versions of its successor's writes.
             now: self.view.node.time(),
             used_bytes: self.storage.table.usage(),
-            returns: self.guard.hidden.returns(),
+            returns: self.view.routing().returns(),
         };
         self.deduplicate(&mut keys, &mut batch);
         let keys = self.begin_writes(primary, keys, &mut batch);

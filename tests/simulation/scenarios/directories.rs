@@ -34,6 +34,7 @@ fn a_directory_that_was_cut_off_for_an_hour_after_its_start_offers_nothing() {
         sleep(ms(3_000));
         scene.kill(owner);
         scene.settle();
+        scene.declare_gone(owner);
         scene.split(&[owner], Rejects);
         scene.start_with(owner, "");
         sleep(ms(4_000));

@@ -15,6 +15,7 @@ mod files;
 mod forwarded_ports;
 mod founding;
 mod full_disks;
+mod gaps;
 mod half_alive;
 mod identity;
 mod leases;

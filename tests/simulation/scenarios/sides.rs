@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use log::info;
-use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{Copy, Phase, TStoreSyncClient};
-use thrifty_p2p::error::Error;
 use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::store::versions::next_version;
 
@@ -19,15 +17,15 @@ use crate::kernel::{
 use crate::linearizable::Kind;
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call, owners};
+use crate::scene::{NO_COPIES, Scene, next_call, owners};
 use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
 
-const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
+pub const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 
 /// After this time, each side has declared the other side down.
-const DETECTION: Duration = ms(9_000);
-const HOUR: Duration = ms(3_600_000);
+pub const DETECTION: Duration = ms(9_000);
+pub const HOUR: Duration = ms(3_600_000);
 
 fn ring_size(host: Host) -> usize {
     call(host, |node| node.get_all()).unwrap().len()
@@ -195,131 +193,6 @@ fn a_forwarded_write_that_was_stuck_in_a_partition_does_not_run_again_when_it_he
         // Packets now reach the primary, but it does not learn yet that it was declared down.
         scene.spoil(&[one], &[primary], Link::Delays(ms(0)));
         sleep(ms(4_000));
-        scene.finish();
-    });
-}
-
-/// Makes each kind of write whose result depends on the key's value, and returns the results.
-fn dependent_writes(client: &StoreClient, key: &[u8]) -> [Result<(), Error>; 5] {
-    [
-        client.touch(key, Some(HOUR)).map(drop),
-        client.increment(key, 1, None).map(drop),
-        client.put_keeping_ttl(key, b"7"),
-        client.put_if(key, b"7", 0).map(drop),
-        client.delete_if(key, 12_345).map(drop),
-    ]
-}
-
-#[test]
-fn no_write_takes_a_key_for_missing_while_all_its_replicas_are_away() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, [one, two, three, stays, _]) = Scene::of("--data");
-        let (away, before) = ([one, two, three], scene.read(stays));
-        if seed % 2 == 0 {
-            scene.split(&away, Link::Drops);
-        } else {
-            away.into_iter().for_each(|host| scene.kill(host));
-        }
-        sleep(DETECTION + ms(5_000));
-        for result in dependent_writes(&client(stays), scene.key.as_bytes()) {
-            assert!(!result.unwrap_err().may_have_taken_effect());
-        }
-        if seed % 2 == 1 {
-            away.into_iter().for_each(|host| scene.start(host));
-        }
-        scene.heal();
-        scene.settle();
-        assert_eq!(scene.read(stays), before);
-        scene.finish();
-    });
-}
-
-#[test]
-fn a_key_is_not_missing_after_a_proven_crash_of_its_replicas_until_one_is_declared_gone() {
-    simulate(2, || {
-        let (scene, [one, two, three, stays, _]) = Scene::of("--data");
-        scene.kill_with_proof(&[one, two, three]);
-        scene.settle();
-        assert_eq!(scene.read(stays), None);
-        scene.declare_gone(one);
-        assert_eq!(client(stays).get(scene.key.as_bytes()).unwrap(), None);
-    });
-}
-
-#[test]
-fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
-    simulate_seeds(4, |seed| {
-        let options = format!("--data {}", MODES[seed as usize % 2]);
-        let (mut scene, [one, two, stays, other, last]) =
-            Scene::of(&format!("--replicas 2 {options}"));
-        scene.kill(one);
-        scene.kill(two);
-        sleep(DETECTION + ms(5_000));
-        scene.spoil(&[stays, other, last], &[two], NO_PULLS);
-        scene.start(two);
-        let asked = [stays, two][seed as usize / 2 % 2];
-        for _ in 0..20 {
-            scene.begin(&[asked], Judge::read);
-            scene.begin(&[asked], |judge, client, key| judge.swap(client, key, None));
-            sleep(up_to(100));
-        }
-        scene.start(one);
-        scene.finish();
-    });
-}
-
-#[test]
-fn a_slow_read_of_several_keys_does_not_miss_a_key_that_has_returned_meanwhile() {
-    simulate(2, || {
-        let (mut scene, [owner, asked, slow]) = Scene::of("--data --replicas 1");
-        let mut others = (0..).map(|nth| format!("slow{nth}"));
-        let other = others.find(|key| owners::<3>(key)[0] == slow).unwrap();
-        client(asked).put(other.as_bytes(), b"").unwrap();
-        sleep(ms(3_000));
-        scene.kill(owner);
-        scene.settle();
-        // The first key is looked up at once, and the second only after the owner has brought the first back.
-        let late = Link::DelaysCalls("fetch_as_owner", HOUR);
-        scene.spoil(&[asked], &[slow], late);
-        let keys = vec![scene.key.clone().into_bytes(), other.into_bytes()];
-        scene.begin(&[asked], move |_, _, _| {
-            let found = call(asked, |node| node.fetch_many(keys));
-            assert!(found.unwrap()[0].value.is_some());
-        });
-        sleep(ms(1_500));
-        scene.start(owner);
-        scene.settle();
-        scene.finish();
-    });
-}
-
-#[test]
-fn a_former_replicas_copy_is_not_taken_for_the_value_while_all_replicas_are_away() {
-    simulate(2, || {
-        let (mut scene, [joins, second, former, _]) = Scene::before_join("--replicas 2");
-        // The former replica cannot sweep while the last write that it has received is pending.
-        scene.spoil(&[second], &[joins], NO_PULLS);
-        scene.start(joins);
-        sleep(ms(1_000));
-        assert!(scene.put(second));
-        scene.heal();
-        let never_finished = Link::DelaysCalls("wait_until_finished", HOUR);
-        scene.spoil(&[former], &[joins], never_finished);
-        assert!(eventually(ms(90_000), || has_logged(
-            joins,
-            "rebalance: received"
-        )));
-        scene.settle();
-        assert!(scene.put(second));
-        let held = call(former, |node| node.held_copy(scene.key.clone().into()));
-        assert!(held.unwrap().bytes.is_some(), "the copy has been swept");
-        scene.split(&[joins, second], Link::Drops);
-        sleep(DETECTION);
-        assert_eq!(scene.read(former), None);
-        assert!(client(former).touch(scene.key.as_bytes(), None).is_err());
-        // What a client writes on this side is no leftover.
-        assert!(scene.put(former));
-        assert!(scene.read(former).is_some());
         scene.finish();
     });
 }

@@ -18,7 +18,7 @@ pub(super) struct WriteBatch<'a> {
     pub now: i64,
     /// The estimated size of the table in bytes, including the writes of this batch that are accepted so far.
     pub used_bytes: Usage,
-    /// The guard's count of returned members from before the keys were read.
+    /// The routing's count of returns from before the keys were read.
     pub returns: u64,
 }
 

@@ -67,7 +67,7 @@ impl Primary {
                 continue;
             }
             // A member has returned since the key was read, so the sender's retry has to read it again.
-            if !request.is_plain() && self.guard.hidden.returns() != batch.returns {
+            if !request.is_plain() && self.view.routing().returns() != batch.returns {
                 continue;
             }
             // The writes selected so far replace `before`, but they may still be rolled back. A request that
@@ -147,7 +147,7 @@ impl Primary {
         if request.is_deletion() && before.is_some_and(|it| it.has_expired(self.view.node.time())) {
             return None;
         }
-        if self.guard.hidden.may_know_soon() {
+        if self.guard.hidden.may_know_soon(key, before) {
             return Some(WriteReply::Unfinished);
         }
         Some(self.refuse_this_attempt(key, request, refusal))

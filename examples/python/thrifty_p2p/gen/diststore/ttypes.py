@@ -916,6 +916,7 @@ class RebalanceStatus(TBase):
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
+     - synced_as: The latest processes whose keys the sender holds. They include the sender once it is synced.
 
     """
 
@@ -938,10 +939,11 @@ class RebalanceStatus(TBase):
         'feature_level',
         'holds_store',
         'brings_writes',
+        'synced_as',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -960,6 +962,34 @@ class RebalanceStatus(TBase):
         self.feature_level = feature_level
         self.holds_store = holds_store
         self.brings_writes = brings_writes
+        self.synced_as = synced_as
+
+
+class Gap(TBase):
+    """
+    The members that a placement has lost before their keys were copied.
+
+    Attributes:
+     - placement
+     - lost
+     - awaited: The lost members that may still return.
+     - noticed_at: The cluster time at which the first loss was noticed.
+
+    """
+
+    __slots__ = (
+        'placement',
+        'lost',
+        'awaited',
+        'noticed_at',
+    )
+
+
+    def __init__(self, placement=None, lost=None, awaited=None, noticed_at=None,):
+        self.placement = placement
+        self.lost = lost
+        self.awaited = awaited
+        self.noticed_at = noticed_at
 
 
 class PlacementHistory(TBase):
@@ -975,6 +1005,7 @@ class PlacementHistory(TBase):
      - restored: If the cluster restarted from disk, the saved placement from which it was restored.
      - restored_settlement: The sequence number of that placement, or 0 if the restore was forced without needed members.
      - restored_at: The generation of the process that began the restore, which doubles as a timestamp.
+     - gaps
 
     """
 
@@ -987,10 +1018,11 @@ class PlacementHistory(TBase):
         'restored',
         'restored_settlement',
         'restored_at',
+        'gaps',
     )
 
 
-    def __init__(self, placements=None, read_placement_id=None, replicas=None, stops_on_split=None, settlement=None, restored=None, restored_settlement=None, restored_at=None,):
+    def __init__(self, placements=None, read_placement_id=None, replicas=None, stops_on_split=None, settlement=None, restored=None, restored_settlement=None, restored_at=None, gaps=None,):
         self.placements = placements
         self.read_placement_id = read_placement_id
         self.replicas = replicas
@@ -999,6 +1031,7 @@ class PlacementHistory(TBase):
         self.restored = restored
         self.restored_settlement = restored_settlement
         self.restored_at = restored_at
+        self.gaps = gaps
 
 
 class StatusReply(TBase):
@@ -1730,6 +1763,15 @@ RebalanceStatus.thrift_spec = (
     (16, TType.I32, 'feature_level', None, None, ),  # 16
     (17, TType.BOOL, 'holds_store', None, None, ),  # 17
     (18, TType.BOOL, 'brings_writes', None, None, ),  # 18
+    (19, TType.LIST, 'synced_as', (TType.STRUCT, [NodeId, None], False), None, ),  # 19
+)
+all_structs.append(Gap)
+Gap.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'placement', (TType.STRUCT, [NodeId, None], False), None, ),  # 1
+    (2, TType.LIST, 'lost', (TType.STRUCT, [NodeId, None], False), None, ),  # 2
+    (3, TType.LIST, 'awaited', (TType.STRUCT, [NodeId, None], False), None, ),  # 3
+    (4, TType.I64, 'noticed_at', None, None, ),  # 4
 )
 all_structs.append(PlacementHistory)
 PlacementHistory.thrift_spec = (
@@ -1742,6 +1784,7 @@ PlacementHistory.thrift_spec = (
     (6, TType.LIST, 'restored', (TType.STRUCT, [NodeId, None], False), None, ),  # 6
     (7, TType.I64, 'restored_settlement', None, None, ),  # 7
     (8, TType.I64, 'restored_at', None, None, ),  # 8
+    (9, TType.LIST, 'gaps', (TType.STRUCT, [Gap, None], False), None, ),  # 9
 )
 all_structs.append(StatusReply)
 StatusReply.thrift_spec = (

@@ -1,0 +1,128 @@
+//! Remembers the keys whose replicas were all lost at once, for as long as one of those replicas may return.
+//!
+//! Without consensus, a rebalance ends even if nobody could supply some keys. That leaves a *gap*. A key in a gap
+//! may exist although a lookup finds no entry. It may also have changed although a lookup finds an entry, because a
+//! former replica keeps a *leftover copy* until its next sweep, and the rebalance passes that copy on.
+//!
+//! A key leaves the gap when one of its replicas has returned with its keys, or when none of them can return any
+//! more. Joining nodes adopt the gaps with the placement list. Gaps are not saved to disk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::state::Rebalance;
+use super::status::Phase;
+use crate::location::Location;
+use crate::store::placement::{Key, NodeId, Placement};
+use crate::store::versions::{Entry, written_at};
+
+/// The minimum time between losing a member and declaring it down, in milliseconds.
+const DETECTION_MS: i64 = 100;
+
+/// The members that a read placement has lost before their keys were copied.
+#[derive(Debug, Clone)]
+pub struct Gap {
+    /// The placement by which the cluster read when it lost the members.
+    pub placement: Arc<Placement>,
+    /// The lost members whose keys have not returned.
+    pub lost: BTreeSet<NodeId>,
+    /// The cluster time at which the first loss was noticed.
+    pub noticed_at: i64,
+    /// The lost members that may still bring their keys back. Empty if every key has another replica.
+    pub awaited: BTreeSet<NodeId>,
+}
+
+impl Gap {
+    /// Returns true if an awaited member may hold the real entry of `key`, for which a lookup has found `entry`.
+    pub(super) fn hides(&self, key: Key<'_>, entry: Option<&Entry>, replicas: usize) -> bool {
+        let is_leftover = |it: &Entry| written_at(it.version) < self.noticed_at - DETECTION_MS;
+        let owners = || self.placement.owners(key, replicas);
+        !self.awaited.is_empty()
+            && entry.is_none_or(is_leftover)
+            && owners().all(|owner| self.lost.contains(owner))
+            && owners().any(|owner| self.awaited.contains(owner))
+    }
+
+    /// Keeps waiting only for the members that `may_return`, and for none if too few are lost to hide a key.
+    fn keep_awaiting(&mut self, replicas: usize, may_return: impl Fn(&Location) -> bool) {
+        if self.lost.len() < replicas.min(self.placement.members().len()) {
+            self.awaited.clear();
+        }
+        self.awaited
+            .retain(|node| self.lost.contains(node) && may_return(&node.location));
+    }
+}
+
+impl Rebalance {
+    /// Records the members that are running or may come back with their keys, and the present cluster time.
+    pub fn set_expected_members(&mut self, expected: BTreeSet<Location>, now: i64) {
+        self.now = now;
+        if self.expected_members != expected {
+            self.expected_members = expected;
+            self.changes += 1;
+            self.advance();
+        }
+    }
+
+    /// Records which members the read placement has lost. This must happen before the switch to a placement
+    /// without them.
+    pub(super) fn record_losses(&mut self) {
+        // Under consensus, the rebalance waits for the lost members and leaves no gap.
+        if self.is_agreed {
+            return self.routing.gaps.clear();
+        }
+        let (Some(read), Some(replicas)) = (self.read_placement.clone(), self.replicas) else {
+            return;
+        };
+        // `is_gone` would lag behind, because it is only updated after the transitions.
+        let is_lost = |node: &&NodeId| self.is_down(node) || self.gone.contains(node);
+        let others = read.members().filter(|node| **node != self.me);
+        let lost: BTreeSet<NodeId> = others.filter(is_lost).cloned().collect();
+        let mut gap = Gap {
+            placement: read,
+            awaited: lost.clone(),
+            lost,
+            noticed_at: self.now,
+        };
+        gap.keep_awaiting(replicas, |at| self.expected_members.contains(at));
+        let gaps = &mut self.routing.gaps;
+        if let Some(index) = gaps
+            .iter()
+            .position(|it| it.placement.id() == gap.placement.id())
+        {
+            gap.noticed_at = gaps.remove(index).noticed_at;
+        }
+        if !gap.lost.is_empty() {
+            gaps.push(gap);
+        }
+    }
+
+    /// Stops waiting for the members that have returned or never will, and forgets the gaps that nobody can fill.
+    pub(super) fn close_gaps(&mut self) {
+        // Only after the switch do reads find the keys that the members have brought.
+        let (Phase::Switched | Phase::Settled, Some(replicas)) = (self.phase, self.replicas) else {
+            return;
+        };
+        let mut gaps = std::mem::take(&mut self.routing.gaps);
+        let is_away = |at: &Location| {
+            self.expected_members.contains(at) && self.current().member_at(at).is_none()
+        };
+        let mut has_changed = false;
+        for gap in &mut gaps {
+            let awaited_before = gap.awaited.len();
+            gap.lost.retain(|node| !self.is_inherited(node));
+            gap.keep_awaiting(replicas, is_away);
+            has_changed |= gap.awaited.len() != awaited_before;
+        }
+        gaps.retain(|gap| !gap.awaited.is_empty());
+        self.routing.gaps = gaps;
+        self.routing.returns += u64::from(has_changed);
+    }
+
+    /// Returns true if a present member holds the keys that the process `node` held.
+    fn is_inherited(&self, node: &NodeId) -> bool {
+        let statuses = self.current().members();
+        let mut statuses = statuses.filter_map(|member| self.statuses.get(member));
+        self.synced_as.contains(node) || statuses.any(|status| status.synced_as.contains(node))
+    }
+}
