@@ -127,6 +127,7 @@ impl Primary {
             now: self.view.node.time(),
             used_bytes: self.storage.table.usage(),
             returns: self.view.routing().returns(),
+            was_serving: self.view.routing().is_serving(),
         };
         self.deduplicate(&mut keys, &mut batch);
         let keys = self.begin_writes(primary, keys, &mut batch);
@@ -204,7 +205,7 @@ impl Primary {
         // `take_tickets` starts again if the routing changes meanwhile, so no reply is stored until it returns.
         let tickets = self
             .view
-            .take_tickets(|routing| self.issue_tickets(routing, primary, &keys));
+            .take_tickets(|routing| self.issue_tickets(routing, primary, &keys, batch.was_serving));
         let mut ticketed = Vec::with_capacity(keys.len());
         for (locked, ticket) in keys.into_iter().zip(tickets) {
             match ticket {
@@ -225,9 +226,11 @@ impl Primary {
         routing: &Routing,
         primary: &NodeId,
         keys: &[LockedKey<'_>],
+        was_serving: bool,
     ) -> Vec<Result<WriteTicket, WriteReply>> {
-        // A node that has lost contact or its lease may have been replaced without knowing it.
-        let may_write = routing.me() == primary && self.view.is_current(routing);
+        // A node that has lost contact or its lease may have been replaced without knowing it. A node that has
+        // only just begun to serve may have asked nobody about earlier attempts, because it knew no peers then.
+        let may_write = was_serving && routing.me() == primary && self.view.is_current(routing);
         let mut tickets = Vec::with_capacity(keys.len());
         for locked in keys {
             let ticket = if !may_write {

@@ -5,10 +5,11 @@ use thrifty_p2p::diststore::{Phase, TStoreSyncClient};
 use crate::attempts::write;
 use crate::cluster::{call, client, stats};
 use crate::judge::Judge;
-use crate::kernel::Link::{DelaysCalls, Rejects};
+use crate::kernel::Link::{Delays, DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Trap, any, below, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
+use crate::story::has_logged;
 
 /// What the locks guard that tell which version of a key is being written.
 const PENDING: &str = "HashMap<smallvec::SmallVec<[u8; 32]>, i64";
@@ -183,6 +184,36 @@ fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
         sleep(up_to(any(&[1, 1_000])));
         drop(trap);
         sleep(ms(3_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_returning_primary_does_not_repeat_a_write_about_which_it_could_ask_nobody() {
+    simulate(2, || {
+        let (scene, [primary, one, two]) = Scene::of("--on-split stop");
+        let before = scene.judge.read(&client(primary), &scene.key).unwrap();
+        scene.spoil(&[one, two], &[primary], Drops);
+        scene.begin(&[primary], move |judge, at, key| {
+            judge.swap(at, key, Some(&before))
+        });
+        sleep(ms(100));
+        scene.split(&[primary], Drops);
+        sleep(ms(3_000));
+        scene.heal();
+        scene.spoil(&[primary], &[one, two], Delays(ms(100)));
+        assert!(eventually(ms(4_000), || has_logged(primary, "epoch 4")));
+        // The primary knows that it was removed, and has no peers until it is a member again.
+        scene.split(&[primary], Rejects);
+        let asking = Trap::set(primary, "sender", "state::Rebalance");
+        asking.catch();
+        let deciding = Trap::set(primary, "sender", "result_cache::Shard");
+        drop(asking);
+        deciding.catch();
+        scene.heal();
+        scene.spoil(&[primary], &[one, two], DelaysCalls("pull", ms(2_000)));
+        sleep(ms(1_500));
+        drop(deciding);
         scene.finish();
     });
 }

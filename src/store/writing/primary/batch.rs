@@ -20,6 +20,8 @@ pub(super) struct WriteBatch<'a> {
     pub used_bytes: Usage,
     /// The routing's count of returns from before the keys were read.
     pub returns: u64,
+    /// Whether this node was serving before it asked its peers for the results of earlier attempts.
+    pub was_serving: bool,
 }
 
 /// A locked key, and the requests for that key that are still to be executed.
