@@ -300,7 +300,7 @@ impl Restart {
     pub fn save_use(&self) {
         // On the minority side of a partition, the directory must not be marked as fresh. The majority may
         // delete keys and later discard the tombstones, and this directory could then bring those keys back.
-        if self.guard.hidden.is_smaller_side() {
+        if self.guard.is_smaller_side() {
             return;
         }
         if let Some(directory) = &self.directory {

@@ -86,7 +86,7 @@ fn move_keys(store: &Store) {
         }
         was_outdated = outdated.is_some();
         store.guard.log_missing_members(&mut reported_missing);
-        store.guard.hidden.remember_members(&view.routing());
+        store.guard.remember_members(&view.routing());
         if store.restart.recover_step() {
             continue;
         }

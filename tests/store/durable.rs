@@ -313,7 +313,8 @@ fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
     crash(&mut stores);
     let increment = |key: &String| client.increment(key.as_bytes(), 1, None).ok();
     let results: Vec<Option<i64>> = keys.iter().map(increment).collect();
-    assert!(results.contains(&None));
+    let hidden = results.iter().position(Option::is_none).unwrap();
+    let hidden = keys[hidden].as_bytes();
     let first = stores.node(0).at().to_owned();
     let status = String::from_utf8(run("storestatus", &["-h", &first]).stdout).unwrap();
     assert!(status.contains("3 of 5 members out of reach"), "{status}");
@@ -326,10 +327,13 @@ fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
     }
 
     crash(&mut stores);
-    assert!(client.get(b"missing").is_err());
-    let gone = format!("127.0.0.1:{}", stores.ports[2]);
-    let declared = run("storestatus", &["-h", &first, "--declare-gone", &gone]);
-    let status = String::from_utf8(declared.stdout).unwrap();
+    let mut status = String::new();
+    for port in &stores.ports[2..] {
+        assert!(client.get(hidden).is_err());
+        let gone = format!("127.0.0.1:{port}");
+        let declared = run("storestatus", &["-h", &first, "--declare-gone", &gone]);
+        status = String::from_utf8(declared.stdout).unwrap();
+    }
     assert!(status.ends_with("settled, but 2 of 3 copies\n"), "{status}");
-    assert_eq!(client.get(b"missing").unwrap(), None);
+    assert_eq!(client.get(hidden).unwrap(), None);
 }

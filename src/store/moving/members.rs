@@ -83,7 +83,7 @@ impl Members {
             self.confirmations.update_quorum();
             self.view.set_members_revision(revision);
         }
-        self.guard.hidden.remember_members(&self.view.routing());
+        self.guard.remember_members(&self.view.routing());
     }
 
     /// Stops serving if this node has been isolated, and applies the members from gossip if they have

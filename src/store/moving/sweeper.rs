@@ -108,7 +108,7 @@ impl Sweeper {
         // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
         // An unreachable or awaited member may return with an older value, which only the tombstone can
-        // override. If the rebalance has not caught up with the membership, such a member may just have returned.
+        // override. If the rebalance lags behind the membership, such a member may just have returned.
         let may_return = self.view.node.out_of_reach_count() > 0
             || routing.gap_members().next().is_some()
             || !self.view.knows_members();

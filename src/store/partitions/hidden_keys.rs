@@ -7,8 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::location::Location;
@@ -18,30 +16,20 @@ use crate::store::cluster::view::View;
 use crate::store::placement::Key;
 use crate::store::rebalance::Routing;
 use crate::store::versions::Entry;
-use crate::sys::{Instant, Mutex};
+use crate::sys::Instant;
 
 /// How long it can take to prove that a down member's process has exited. The proof needs another member on
 /// the same host, which can check the process.
 const PROOF_TIME: Duration = Duration::from_millis(500);
 
-/// What this node knows about the members that may hide keys. Shared between threads.
+/// Checks the results of lookups. Shared between threads.
 pub(crate) struct HiddenKeys {
     view: Arc<View>,
-    /// The size of `counted_members`, stored separately so that requests can read it without a lock. It is 0
-    /// until this node has learned which nodes hold the keys.
-    members_before_partition: AtomicUsize,
-    /// The members that the cluster had before any member went out of reach. The lock is held only to compare
-    /// and replace the set.
-    counted_members: Mutex<BTreeSet<Location>>,
 }
 
 impl HiddenKeys {
     pub fn new(view: &Arc<View>) -> HiddenKeys {
-        HiddenKeys {
-            view: view.clone(),
-            members_before_partition: AtomicUsize::default(),
-            counted_members: Mutex::default(),
-        }
+        HiddenKeys { view: view.clone() }
     }
 
     /// Checks that `entry`, which a lookup has returned for `key`, may be taken for the key's state. The caller
@@ -71,7 +59,6 @@ impl HiddenKeys {
     /// Fails if so many members are out of reach that all replicas of a key could be among them.
     fn check_other_side(&self, routing: &Routing) -> Result<(), StoreError> {
         let out_of_reach = self.view.node.out_of_reach_count();
-        let members = self.members_before_partition.load(Relaxed).max(1);
         // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
         // has found no entry, the key really is missing.
         if routing.is_agreed() {
@@ -80,10 +67,7 @@ impl HiddenKeys {
         let Some(replicas) = routing.replicas() else {
             return Ok(());
         };
-        // In a cluster with fewer members than the replication factor, a key has only `members` replicas.
-        // Without `min`, a node that joined a cluster of one and then lost contact with that member would
-        // report the member's keys as missing.
-        if out_of_reach >= replicas.min(members) {
+        if out_of_reach >= replicas {
             return Err(RefusalKind::Unavailable.because(format!(
                 "keys may be on the other side of a network partition, because this node cannot reach {} \
                  (run storestatus for details)",
@@ -134,34 +118,6 @@ impl HiddenKeys {
         let routing = self.view.routing();
         let is_away = |member: &&Location| expected.contains(member) && !ring.contains(member);
         routing.gap_members().filter(is_away).cloned().collect()
-    }
-
-    /// Updates the set of members that the cluster had before any member went out of reach.
-    ///
-    /// The first call takes the members from the placement that routes reads, and adds the unreachable
-    /// members.
-    pub fn remember_members(&self, routing: &Routing) {
-        let Some(read) = routing.read_placement() else {
-            return;
-        };
-        let members: BTreeSet<_> = read.members().map(|node| node.location.clone()).collect();
-        let out_of_reach = self.view.out_of_reach();
-        let mut counted = self.counted_members.lock();
-        if counted.is_empty() {
-            // Add the unreachable members too. If this node joined during a partition, its placement omits
-            // them.
-            counted.extend(members.into_iter().chain(out_of_reach));
-        } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
-            // While members are out of reach, only a superset may replace the set. Otherwise this side would
-            // take itself for the whole cluster.
-            *counted = members;
-        }
-        self.members_before_partition.store(counted.len(), Relaxed);
-    }
-
-    /// Returns true if more than half of the members are out of reach.
-    pub fn is_smaller_side(&self) -> bool {
-        2 * self.view.node.out_of_reach_count() > self.members_before_partition.load(Relaxed)
     }
 }
 

@@ -80,6 +80,7 @@ impl Fetcher {
     /// still answers for the key. Returns None otherwise, and the caller must then use
     /// [`fetch_until`](Fetcher::fetch_until). Never blocks.
     pub fn lasting_entry(&self, key: Key<'_>) -> Option<Entry> {
+        // Only the full read notices if a member brings the key back during the lookup.
         if self.view.routing().is_in_gap(key, None) {
             return None;
         }

@@ -96,6 +96,7 @@ impl Rebalance {
             let stops = statuses.find_map(|status| status.stops_on_split);
             self.routing.stops_on_split = self.stops_on_split.or(stops);
             self.offers_all = true;
+            self.record_unseen_store();
             self.begin_restore();
             self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
         }

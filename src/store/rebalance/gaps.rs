@@ -7,7 +7,7 @@
 //! A key leaves the gap when one of its replicas has returned with its keys, or when none of them can return any
 //! more. Joining nodes adopt the gaps with the placement list. Gaps are not saved to disk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::state::Rebalance;
@@ -86,15 +86,31 @@ impl Rebalance {
         };
         gap.keep_awaiting(replicas, |at| self.expected_members.contains(at));
         let gaps = &mut self.routing.gaps;
-        if let Some(index) = gaps
-            .iter()
-            .position(|it| it.placement.id() == gap.placement.id())
-        {
+        let is_same = |known: &Gap| known.placement.id() == gap.placement.id();
+        if let Some(index) = gaps.iter().position(is_same) {
             gap.noticed_at = gaps.remove(index).noticed_at;
         }
         if !gap.lost.is_empty() {
             gaps.push(gap);
         }
+    }
+
+    /// Records all keys as lost if this node is about to start a placement list among nodes that have never had
+    /// keys. That happens if the members which they were joining have gone down.
+    pub(super) fn record_unseen_store(&mut self) {
+        if self.holds_store() || self.has_peer_with_store() {
+            return;
+        }
+        let known = self.placements.iter().flat_map(|known| known.members());
+        let others = known.filter(|node| self.current().member_at(&node.location).is_none());
+        let latest: BTreeMap<_, _> = others.map(|node| (&node.location, node.clone())).collect();
+        let lost: BTreeSet<NodeId> = latest.into_values().collect();
+        self.routing.gaps.push(Gap {
+            placement: Arc::new(Placement::new(lost.iter().cloned())),
+            awaited: lost.clone(),
+            lost,
+            noticed_at: self.now,
+        });
     }
 
     /// Stops waiting for the members that have returned or never will, and forgets the gaps that nobody can fill.
@@ -121,8 +137,8 @@ impl Rebalance {
 
     /// Returns true if a present member holds the keys that the process `node` held.
     fn is_inherited(&self, node: &NodeId) -> bool {
-        let statuses = self.current().members();
-        let mut statuses = statuses.filter_map(|member| self.statuses.get(member));
+        let members = self.current().members();
+        let mut statuses = members.filter_map(|member| self.statuses.get(member));
         self.synced_as.contains(node) || statuses.any(|status| status.synced_as.contains(node))
     }
 }

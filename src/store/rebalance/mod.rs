@@ -16,6 +16,7 @@
 //! | source, puller | The node that sends keys during a rebalance, and the node that requests them. |
 //! | count on | A node counts on a process if it treats that process as a peer, and so waits for it. |
 //! | offer | A source offers its keys if it sends each puller all keys that the puller should hold. |
+//! | gap | The keys of which all replicas were lost before anybody had copied them. |
 //! | restore | A restart of the whole cluster from the data directories of its nodes. |
 //!
 //! A write goes to the key's replicas in every placement on the list. A read goes to the key's first

@@ -55,7 +55,7 @@ impl Rebalance {
         Vec::new()
     }
 
-    fn has_peer_with_store(&self) -> bool {
+    pub(super) fn has_peer_with_store(&self) -> bool {
         let peers = self.peers();
         let holds_store = |peer| self.statuses.get(peer).is_some_and(|it| it.holds_store);
         peers.iter().any(holds_store)

@@ -1,5 +1,6 @@
 //! Keys move while something else happens.
 
+use thrifty_p2p::client::Conditional;
 use thrifty_p2p::diststore::Phase;
 
 use crate::cluster::{Cluster, client, location, stats};
@@ -209,9 +210,11 @@ fn a_node_that_joins_while_one_host_is_dead_knows_that_a_key_is_missing() {
 
 #[test]
 fn a_node_that_joins_a_single_one_and_is_cut_off_calls_no_key_missing() {
-    simulate(1, || {
+    simulate_seeds(2, |seed| {
         let (mut scene, [joins, old]) = Scene::before_join("");
-        scene.spoil(&[joins], &[old], NO_PULLS);
+        // The node is cut off before it has the keys, or even before it has the placement list.
+        let no_list = DelaysCalls("rebalance_status", ms(60_000));
+        scene.spoil(&[joins], &[old], [NO_PULLS, no_list][seed as usize % 2]);
         scene.start(joins);
         sleep(ms(500));
         scene.split(&[joins], Drops);
@@ -305,13 +308,17 @@ fn a_key_that_has_returned_with_a_disk_is_deleted_before_it_has_moved() {
         sleep(ms(3_000));
         scene.kill(owner);
         scene.settle();
+        scene.declare_gone(owner);
         scene.spoil(&[owner], &[other], NO_PULLS);
         scene.start(owner);
         sleep(ms(3_000));
-        // Neither a condition nor a read can tell yet what the key holds.
+        // A condition shows no more than a read.
         let (client, key) = (client(owner), scene.key.as_bytes());
-        assert!(client.put_if(key, b"", 1).is_err());
-        assert!(client.read(key).is_err());
+        let told = client.put_if(key, b"", 1).unwrap();
+        assert_eq!(
+            told,
+            Conditional::Differs(client.read(key).unwrap().version)
+        );
         scene.delete(owner);
         scene.finish();
     });

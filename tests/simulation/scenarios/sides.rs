@@ -178,6 +178,37 @@ fn the_keys_of_a_side_that_has_not_noticed_a_partition_are_not_missing_afterward
 }
 
 #[test]
+fn a_key_is_not_missing_when_it_returns_with_a_node_that_has_joined_on_the_other_side() {
+    simulate(2, || {
+        let (mut scene, [joins, leaves, near]) = Scene::before_join("--replicas 1");
+        scene.split(&[near], Link::Drops);
+        scene.spoil(&[near], &[joins], Link::Drops);
+        scene.spoil(&[joins], &[near], Link::Drops);
+        wait_until_it_serves(near);
+        wait_until_it_serves(leaves);
+        scene.start_with(joins, &format!("-h {}", location(leaves)));
+        sleep(ms(1_000));
+        scene.leave(leaves);
+        heal_so_that_one_side_settles_first(&scene, &[near], &[joins]);
+        scene.read(near);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_that_a_large_other_side_has_created_is_not_missing() {
+    simulate(1, || {
+        let (scene, [near, one, two]) = Scene::of("--replicas 2");
+        let mut keys = (0..).map(|nth| format!("new{nth}"));
+        let key = keys.find(|key| owners::<3>(key)[0] == near).unwrap();
+        scene.split(&[near], Link::Drops);
+        wait_until_it_serves(near);
+        client(any(&[one, two])).put(key.as_bytes(), b"").unwrap();
+        assert!(client(near).get(key.as_bytes()).is_err());
+    });
+}
+
+#[test]
 fn a_forwarded_write_that_was_stuck_in_a_partition_does_not_run_again_when_it_heals() {
     simulate(4, || {
         let (scene, [primary, one, _]) = Scene::of("");
