@@ -367,8 +367,15 @@ impl Cluster {
                 copies.count() >= replicas.min(running.len())
             };
             // It may have been written between the calls.
-            assert!(
-                has_copies(&first, nth) || has_copies(&ask(&keys[nth..=nth]), 0),
+            if has_copies(&first, nth) || has_copies(&ask(&keys[nth..=nth]), 0) {
+                continue;
+            }
+            // A node can go out of service for a fault that has just been repaired.
+            if !self.is_settled() {
+                self.settle();
+                return self.assert_copies(keys);
+            }
+            panic!(
                 "version {last:?} of {key} lacks a copy: {running:?} have {:?}",
                 Vec::from_iter(first.iter().map(|held| held[nth].version))
             );

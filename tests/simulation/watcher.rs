@@ -117,7 +117,7 @@ impl Watcher {
     pub fn assert_learns(&self, key: &str, node: Host, time: Duration) {
         let read = || value_of(&client(node).read(key.as_bytes()).unwrap().value);
         assert!(
-            eventually(time, || read() == self.value(key)),
+            kernel::without_late_packets(|| eventually(time, || read() == self.value(key))),
             "after {time:?}, the watcher of {:?} has {:?} for {key} instead of {:?}",
             self.watched,
             self.value(key),

@@ -136,6 +136,14 @@ pub fn set_swapping(host: Option<Host>) {
     state().swapping = host;
 }
 
+/// Runs `timed` while no packet is late by chance. Two late packets take longer than a short pause in a node.
+pub fn without_late_packets<T>(timed: impl FnOnce() -> T) -> T {
+    let odds = std::mem::take(&mut state().network.late_odds);
+    let result = timed();
+    state().network.late_odds = odds;
+    result
+}
+
 /// A host that is not online sends and receives nothing.
 pub fn set_online(host: Host, is_online: bool) {
     let offline = &mut state().network.offline;

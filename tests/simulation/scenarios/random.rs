@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use log::info;
 
-use crate::cluster::{Cluster, DATABASE};
+use crate::cluster::{Cluster, DATABASE, stats};
 use crate::defect::Defect;
-use crate::kernel::{Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call};
+use crate::kernel::{
+    self, Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call,
+};
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::simulate_seeds;
@@ -111,6 +113,9 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
 
     let mut healthy = scenario.cluster.running();
     healthy.retain(|host| *host != victim);
+    if fault == Defective && !scenario.cluster.stops_on_split() {
+        keep_clients_on_one_side(healthy[0], victim);
+    }
     let meter = Meter::start(&scenario.workload, &healthy);
     sleep(scenario.recovery_time);
     meter.assert_half_of(former, amount(2, 6));
@@ -118,6 +123,20 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     // The final checks involve every running node.
     scenario.cluster.kill(victim);
     scenario.workload.finish(&scenario.cluster);
+}
+
+/// Cuts the clients off from `victim` if it stays out of reach. Its link is then so bad that it is a side of a
+/// network partition, and a write on that side would be lost with the node.
+fn keep_clients_on_one_side(healthy: Host, victim: Host) {
+    kernel::start(CLIENTS[0], move || {
+        let is_apart = || stats(healthy).is_some_and(|it| it.silent_for >= Some(3_000));
+        while !is_apart() {
+            sleep(ms(500));
+        }
+        for client in CLIENTS {
+            kernel::set_link(client, victim, Link::Rejects);
+        }
+    });
 }
 
 /// Networks and the time for their episodes grow with the first seeds, so the default run is short.
