@@ -259,7 +259,7 @@ impl Node {
     }
 
     /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
-    /// returns those that are proven to have exited, until an operator declares them gone.
+    /// returns those that have left or are proven to have exited, until an operator declares them gone.
     pub(crate) fn expected_members(&self, counts_exited: bool) -> BTreeSet<Location> {
         self.read(|membership| membership.expected(counts_exited).cloned().collect())
     }

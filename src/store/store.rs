@@ -102,7 +102,7 @@ impl Store {
         let writer = Writer::new(&view, &peers, &guard, &primary, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
         let fetcher = Fetcher::new(&view, &storage, &guard, &lookup, &expiry);
-        let members = Members::new(&view, &peers, &confirmations, &guard, &losses);
+        let members = Members::new(&view, &peers, &confirmations, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         Store {
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),

@@ -86,7 +86,6 @@ fn move_keys(store: &Store) {
         }
         was_outdated = outdated.is_some();
         store.guard.log_missing_members(&mut reported_missing);
-        store.guard.remember_members(&view.routing());
         if store.restart.recover_step() {
             continue;
         }

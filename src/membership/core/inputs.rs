@@ -167,9 +167,9 @@ impl Membership {
             self.declared_gone.insert(location.clone(), ignored);
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
-        } else if let Some(member) = self.table.get(location).filter(|it| self.has_ended(it)) {
-            // Stop reporting this member in probes. They would give its record back to nodes of older
-            // releases, which ignore the proof of its exit.
+        } else if let Some(member) = self.table.get(location).filter(|it| !it.status.is_live()) {
+            // Stop expecting this member, and stop reporting it in probes. They would give its record back to
+            // nodes of older releases, which ignore the proof of its exit.
             let untold = (
                 member.incarnation,
                 now.monotonic + self.config.down_retention,

@@ -100,13 +100,13 @@ impl Membership {
     }
 
     /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
-    /// returns those that are proven to have exited, until an operator declares them gone.
+    /// returns those that have left or are proven to have exited, until an operator declares them gone.
     pub fn expected(&self, counts_exited: bool) -> impl Iterator<Item = &Location> {
         let is_expected = move |member: &&Member| {
-            if self.has_ended(member) {
+            if self.has_ended(member) || member.status == Status::Left {
                 return counts_exited && !self.is_declared_gone(member);
             }
-            member.status != Status::Left && !member.is_legacy()
+            !member.is_legacy()
         };
         self.members().filter(is_expected).map(|it| &it.location)
     }

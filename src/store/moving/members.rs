@@ -10,7 +10,6 @@ use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
 use crate::store::partitions::confirmations::Confirmations;
-use crate::store::partitions::guard::PartitionGuard;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
@@ -20,7 +19,6 @@ pub(crate) struct Members {
     view: Arc<View>,
     peers: Arc<Peers>,
     confirmations: Arc<Confirmations>,
-    guard: Arc<PartitionGuard>,
     losses: Arc<PartitionLosses>,
 }
 
@@ -29,14 +27,12 @@ impl Members {
         view: &Arc<View>,
         peers: &Arc<Peers>,
         confirmations: &Arc<Confirmations>,
-        guard: &Arc<PartitionGuard>,
         losses: &Arc<PartitionLosses>,
     ) -> Arc<Members> {
         Arc::new(Members {
             view: view.clone(),
             peers: peers.clone(),
             confirmations: confirmations.clone(),
-            guard: guard.clone(),
             losses: losses.clone(),
         })
     }
@@ -83,7 +79,6 @@ impl Members {
             self.confirmations.update_quorum();
             self.view.set_members_revision(revision);
         }
-        self.guard.remember_members(&self.view.routing());
     }
 
     /// Stops serving if this node has been isolated, and applies the members from gossip if they have

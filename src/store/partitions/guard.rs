@@ -5,7 +5,6 @@
 //! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
 //! - It refuses the calls for [hidden keys](super::hidden_keys), which absent members may hold.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,8 +18,7 @@ use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::placement::NodeId;
-use crate::store::rebalance::Routing;
-use crate::sys::{Instant, Mutex};
+use crate::sys::Instant;
 
 /// The reason that a node without a quorum gives when it refuses a call.
 const NO_QUORUM: &str = "this node cannot reach a majority of the members and has stopped serving \
@@ -36,9 +34,6 @@ pub(crate) struct PartitionGuard {
     throttle: Arc<Throttle>,
     confirmations: Arc<Confirmations>,
     pub hidden: HiddenKeys,
-    /// The members that the cluster had before any member went out of reach. The lock is held only to compare
-    /// and replace the set.
-    counted_members: Mutex<BTreeSet<Location>>,
     /// The deadline after which silent members are reported as missing. It is set on first use.
     search_deadline: OnceLock<Instant>,
 }
@@ -54,7 +49,6 @@ impl PartitionGuard {
             hidden: HiddenKeys::new(view),
             throttle: throttle.clone(),
             confirmations: confirmations.clone(),
-            counted_members: Mutex::default(),
             search_deadline: OnceLock::default(),
         })
     }
@@ -115,32 +109,9 @@ impl PartitionGuard {
         ))
     }
 
-    /// Updates the set of members that the cluster had before any member went out of reach.
-    ///
-    /// The first call takes the members from the placement that routes reads, and adds the unreachable
-    /// members.
-    pub fn remember_members(&self, routing: &Routing) {
-        let Some(read) = routing.read_placement() else {
-            return;
-        };
-        let members: BTreeSet<_> = read.members().map(|node| node.location.clone()).collect();
-        let out_of_reach = self.view.out_of_reach();
-        let mut counted = self.counted_members.lock();
-        if counted.is_empty() {
-            // Add the unreachable members too. If this node joined during a partition, its placement omits
-            // them.
-            counted.extend(members.into_iter().chain(out_of_reach));
-        } else if routing.is_settled() && (out_of_reach.is_empty() || counted.is_subset(&members)) {
-            // While members are out of reach, only a superset may replace the set. Otherwise this side would
-            // take itself for the whole cluster.
-            *counted = members;
-        }
-    }
-
     /// Returns true if more than half of the members are out of reach.
     pub fn is_smaller_side(&self) -> bool {
-        let out_of_reach = self.view.node.out_of_reach_count();
-        2 * out_of_reach > self.counted_members.lock().len()
+        self.view.node.out_of_reach_count() > self.view.node.ring().len()
     }
 
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list

@@ -47,10 +47,12 @@ impl Rebalance {
         routing.me = me;
         routing.is_admitted = false;
         routing.reconfirmed_by = None;
-        if let Some(former) = routing.read_placement.take() {
-            self.former_placement.get_or_insert(former);
-        }
+        routing.read_placement = None;
         routing.replace_list(vec![current]);
+        // Until this node has a list again, it cannot tell which members are gone.
+        if let Some(storage) = &mut self.storage {
+            storage.reserve = None;
+        }
         self.restart_phases();
     }
 

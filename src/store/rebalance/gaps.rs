@@ -4,7 +4,7 @@
 //! may exist although a lookup finds no entry. It may also have changed although a lookup finds an entry, because a
 //! former replica keeps a *leftover copy* until its next sweep, and the rebalance passes that copy on.
 //!
-//! A key leaves the gap when one of its replicas has returned with its keys, or when none of them can return any
+//! A key leaves the gap when one of its replicas has returned with its keys, or when no lost member can return any
 //! more. Joining nodes adopt the gaps with the placement list. Gaps are not saved to disk.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,13 +34,13 @@ pub struct Gap {
 
 impl Gap {
     /// Returns true if an awaited member may hold the real entry of `key`, for which a lookup has found `entry`.
+    /// That member need not have been a replica, because keys also move on the other side of a network partition.
     pub(super) fn hides(&self, key: Key<'_>, entry: Option<&Entry>, replicas: usize) -> bool {
         let is_leftover = |it: &Entry| written_at(it.version) < self.noticed_at - DETECTION_MS;
-        let owners = || self.placement.owners(key, replicas);
+        let mut owners = self.placement.owners(key, replicas);
         !self.awaited.is_empty()
             && entry.is_none_or(is_leftover)
-            && owners().all(|owner| self.lost.contains(owner))
-            && owners().any(|owner| self.awaited.contains(owner))
+            && owners.all(|owner| self.lost.contains(owner))
     }
 
     /// Keeps waiting only for the members that `may_return`, and for none if too few are lost to hide a key.

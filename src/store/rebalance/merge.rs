@@ -18,7 +18,6 @@ impl Rebalance {
     /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
     pub(super) fn end_merge(&mut self) {
         self.served_without.clone_from(&self.silent_members);
-        self.former_placement = None;
         if self.silent_members.is_empty() {
             self.has_written_apart.store(false, SeqCst);
         }
@@ -44,17 +43,7 @@ impl Rebalance {
         }
         let has_returned = |member| self.current().member_at(member).is_some();
         let has_written = self.has_written_apart.load(SeqCst);
-        (has_written && self.served_without.iter().any(has_returned)) || self.brings_only_replicas()
-    }
-
-    /// Returns true if the placement that this node has adopted lacks so many of its former peers that it may
-    /// have no replica of some keys. This node need not have noticed the partition to have such keys.
-    fn brings_only_replicas(&self) -> bool {
-        let (Some(former), Some(read)) = (&self.former_placement, &self.read_placement) else {
-            return false;
-        };
-        let is_left_out = |node: &&NodeId| read.member_at(&node.location).is_none();
-        Some(former.members().filter(is_left_out).count()) >= self.replicas
+        has_written && self.served_without.iter().any(has_returned)
     }
 
     /// Returns the members that this node has served without, and that do not share its placement list yet.

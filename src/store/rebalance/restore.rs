@@ -35,7 +35,7 @@
 use std::sync::Arc;
 
 use super::gaps::Gap;
-use super::saved::{DiskState, LostKeys, Reload, Restored, Saved, Used};
+use super::saved::{DiskState, LostKeys, Reload, Reserve, Restored, Saved, Used};
 use super::state::Rebalance;
 use crate::store::placement::{NodeId, Placement};
 
@@ -53,6 +53,7 @@ impl Rebalance {
             used,
             replicas: None,
             must_reload: None,
+            reserve: None,
         });
         self.changes += 1;
     }
@@ -236,8 +237,6 @@ impl Rebalance {
         restored: Option<Restored>,
         heard_at: Option<i64>,
     ) {
-        let lost_keys = self.lost_keys();
-        let is_awaited = self.awaiting_placement().is_some();
         if let Some(storage) = &mut self.storage {
             let (saved, used) = (&storage.saved, storage.used);
             // This node counts as absent until it reaches the cluster, which can be long after its process
@@ -265,21 +264,33 @@ impl Rebalance {
                     is_restore_recent && predates_restore && (is_up_to_date || is_recent)
                 };
             }
-            storage.must_reload = if reloads_all {
-                Some(Reload::All)
-            } else if is_recent || is_awaited {
-                lost_keys.map(Reload::Lost)
-            } else {
-                None
-            };
+            storage.must_reload = reloads_all.then_some(Reload::All);
+            storage.reserve = (!reloads_all).then_some(Reserve {
+                is_recent,
+                reloaded: None,
+            });
             self.offers_all |= reloads_all;
         }
         self.restored = restored;
     }
 
-    /// Returns the placement for whose keys the cluster has been waiting, if this node's directory holds some of
-    /// them. That is the read placement under consensus, and otherwise the placement of a gap. A waiting cluster
-    /// keeps its tombstones, so the directory is safe to use after an absence of any length.
+    /// Asks for a reload if the directory holds keys that have no other replica any more. Further replicas can
+    /// be lost while this node is copying its keys, so this is checked after every event.
+    pub(super) fn reload_lost_keys(&mut self) {
+        let lost_keys = self.lost_keys();
+        if let Some(storage) = &mut self.storage
+            && let Some(reserve) = &mut storage.reserve
+            && storage.must_reload.is_none()
+            && reserve.reloaded != lost_keys
+        {
+            reserve.reloaded.clone_from(&lost_keys);
+            storage.must_reload = lost_keys.map(Reload::Lost);
+        }
+    }
+
+    /// Returns the placement in which the directory held keys that the cluster is waiting for. That is the read
+    /// placement under consensus, and otherwise the placement of a gap. A waiting cluster keeps its tombstones, so
+    /// the directory is safe to use after an absence of any length.
     fn awaiting_placement(&self) -> Option<&Arc<Placement>> {
         let saved = &self.storage.as_ref()?.saved;
         let read = self.read_placement.as_ref()?;
@@ -291,21 +302,24 @@ impl Rebalance {
     }
 
     /// Returns the keys that the cluster may have lost because all their replicas are gone. Returns None if
-    /// too few members are gone for any key to be lost.
+    /// too few members are gone for any key to be lost, or if the directory may not supply such keys.
     fn lost_keys(&self) -> Option<LostKeys> {
-        let saved = self.storage.as_ref()?.saved.placement.as_ref();
-        let placement = self.awaiting_placement().or(saved)?.clone();
-        let replicas = self.replicas?;
-        // A member counts as gone even if a new process runs at its address, because the new process may
-        // have started with an empty disk.
-        let gone = placement.members().filter(|node| self.is_gone(node));
-        let gone: Vec<NodeId> = gone.cloned().collect();
-        let copies = replicas.min(placement.members().len());
-        (gone.len() >= copies).then_some(LostKeys {
-            placement,
-            replicas,
-            gone,
-        })
+        let (storage, replicas) = (self.storage.as_ref()?, self.replicas?);
+        let awaiting = self.awaiting_placement();
+        if !storage.reserve.as_ref()?.is_recent && awaiting.is_none() {
+            return None;
+        }
+        let mut lost = Vec::new();
+        for placement in awaiting.into_iter().chain(&storage.saved.placement) {
+            // A member counts as gone even if a new process runs at its address, because the new process may
+            // have started with an empty disk.
+            let gone = placement.members().filter(|node| self.is_gone(node));
+            let gone: Vec<NodeId> = gone.cloned().collect();
+            if gone.len() >= replicas.min(placement.members().len()) {
+                lost.push((placement.clone(), gone));
+            }
+        }
+        (!lost.is_empty()).then_some(LostKeys { replicas, lost })
     }
 
     /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not

@@ -69,17 +69,39 @@ pub enum Reload {
 /// The set of keys whose replicas, as this node last knew them, are all gone.
 #[derive(Debug, Clone)]
 pub struct LostKeys {
-    pub(super) placement: Arc<Placement>,
     pub(super) replicas: usize,
-    pub(super) gone: Vec<NodeId>,
+    /// The placements that have lost keys, each with its members that are gone.
+    pub(super) lost: Vec<(Arc<Placement>, Vec<NodeId>)>,
 }
 
 impl LostKeys {
     /// Returns true if all replicas of `key` are gone.
     pub fn include(&self, key: Key<'_>) -> bool {
-        let mut owners = self.placement.owners(key, self.replicas);
-        owners.all(|owner| self.gone.contains(owner))
+        self.lost.iter().any(|(placement, gone)| {
+            let mut owners = placement.owners(key, self.replicas);
+            owners.all(|owner| gone.contains(owner))
+        })
     }
+
+    fn gone(&self) -> impl Iterator<Item = &Vec<NodeId>> {
+        self.lost.iter().map(|(_, gone)| gone)
+    }
+}
+
+impl PartialEq for LostKeys {
+    fn eq(&self, other: &LostKeys) -> bool {
+        self.gone().eq(other.gone())
+    }
+}
+
+/// The keys of a data directory while its node rejoins a running cluster. They are kept in reserve, and are
+/// reloaded only if they have no other replica.
+#[derive(Debug)]
+pub(super) struct Reserve {
+    /// Whether the directory was in use so recently that the cluster remembers all deletions since then.
+    pub(super) is_recent: bool,
+    /// The keys for which the last reload was requested.
+    pub(super) reloaded: Option<LostKeys>,
 }
 
 /// The additional rebalancing state of a node that has a data directory.
@@ -92,4 +114,6 @@ pub(super) struct DiskState {
     pub(super) replicas: Option<usize>,
     /// The keys that the caller must load into the table before the rebalance can continue.
     pub(super) must_reload: Option<Reload>,
+    /// None while the node has no placement list, and once it has copied its keys and saved that.
+    pub(super) reserve: Option<Reserve>,
 }

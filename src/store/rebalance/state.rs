@@ -87,8 +87,8 @@ pub struct Rebalance {
     pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
-    /// The latest processes whose keys this node holds: those that its directory lists, and those as which it has
-    /// reached the `Synced` phase since it started.
+    /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
+    /// that has reached the `Synced` phase.
     pub(super) synced_as: Vec<NodeId>,
     /// The members that are running or may come back with their keys.
     pub(super) expected_members: BTreeSet<Location>,
@@ -101,8 +101,6 @@ pub struct Rebalance {
     pub(super) silent_members: BTreeSet<Location>,
     /// The silent members without which this node has served since it was last settled with them.
     pub(super) served_without: BTreeSet<Location>,
-    /// The placement by which this node read before it had to rejoin. None once it has settled again.
-    pub(super) former_placement: Option<Arc<Placement>>,
     /// What this node has saved on disk. None if it has no data directory.
     pub(super) storage: Option<DiskState>,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
@@ -145,7 +143,6 @@ impl Rebalance {
             has_members_out_of_service: false,
             silent_members: BTreeSet::new(),
             served_without: BTreeSet::new(),
-            former_placement: None,
             storage: None,
             restored: None,
         }

@@ -180,6 +180,7 @@ impl Rebalance {
         if let Some(storage) = &mut self.storage {
             self.switch_number = self.switch_number.max(saved.switch_number);
             storage.saved = saved;
+            storage.reserve = None;
             self.changes += 1;
             self.advance();
         }
@@ -202,6 +203,7 @@ impl Rebalance {
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
         self.record_losses();
+        self.reload_lost_keys();
         self.make_transitions();
         self.close_gaps();
         if before != (self.phase, self.is_serving()) {

@@ -3,9 +3,10 @@
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::error::Error;
+use thrifty_p2p::locator::TLocatorSyncClient;
 
 use super::sides::{DETECTION, HOUR, MODES};
-use crate::cluster::{call, client};
+use crate::cluster::{call, client, location};
 use crate::judge::Judge;
 use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
@@ -98,6 +99,24 @@ fn a_key_is_not_missing_until_its_last_crashed_replica_has_returned_or_is_declar
 }
 
 #[test]
+fn a_key_is_not_missing_while_its_replica_may_have_handed_it_to_another_lost_member() {
+    simulate(1, || {
+        let (scene, [leaves, heir, near]) = Scene::of("--replicas 1");
+        scene.split(&[near], Link::Drops);
+        sleep(DETECTION);
+        scene.leave(leaves);
+        assert!(call(near, |node| node.declare_gone((&location(leaves)).into())).unwrap());
+        scene.spoil(&[near], &[heir], Link::DelaysCalls("pull", ms(3_000)));
+        scene.spoil(&[heir], &[near], Link::DelaysCalls("pull", ms(3_000)));
+        for _ in 0..50 {
+            scene.begin(&[near], Judge::read);
+            sleep(ms(100));
+        }
+        scene.finish();
+    });
+}
+
+#[test]
 fn one_replica_that_returns_with_its_keys_ends_the_refusals() {
     simulate_seeds(2, |seed| {
         let (mut scene, [returns, two, three, stays, _]) = Scene::of("--data");
@@ -115,6 +134,67 @@ fn one_replica_that_returns_with_its_keys_ends_the_refusals() {
         }
         scene.settle();
         assert_eq!(scene.read(stays), before);
+    });
+}
+
+#[test]
+fn a_replica_that_restarts_before_the_others_are_declared_down_restores_their_keys() {
+    simulate_seeds(2, |seed| {
+        let options = format!("--data {}", MODES[seed as usize % 2]);
+        let (mut scene, [restarts, two, stays, ..]) =
+            Scene::of::<5>(&format!("--replicas 2 {options}"));
+        sleep(ms(3_000));
+        scene.cut_power(two);
+        scene.kill(restarts);
+        scene.start(restarts);
+        sleep(DETECTION + ms(5_000));
+        scene.read(stays);
+        scene.start(two);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_key_is_not_missing_if_its_replicas_are_killed_during_their_handoff() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [one, two, stays]) = Scene::of("--data --replicas 2");
+        let before = scene.read(stays);
+        scene.spoil(&[stays], &[one, two], NO_PULLS);
+        for host in [one, two] {
+            scene.interrupt(host);
+        }
+        sleep(ms(500));
+        scene.kill(one);
+        scene.kill(two);
+        scene.heal();
+        scene.settle();
+        assert_hidden(&scene, stays);
+        scene.declare_gone(two);
+        if seed % 2 == 0 {
+            scene.declare_gone(one);
+            assert_eq!(client(stays).get(scene.key.as_bytes()).unwrap(), None);
+        } else {
+            scene.start(one);
+            scene.settle();
+            assert_eq!(scene.read(stays), before);
+        }
+    });
+}
+
+#[test]
+fn an_awaited_directory_also_restores_what_was_written_on_its_side_of_a_partition() {
+    simulate(1, || {
+        let (mut scene, [near, one, two]) = Scene::of("--data --replicas 2");
+        scene.split(&[near], Link::Drops);
+        sleep(DETECTION);
+        assert!(scene.put(one));
+        let written = scene.read(one);
+        scene.kill(one);
+        scene.kill(two);
+        scene.heal();
+        scene.start_with(one, &format!("-h {}", location(near)));
+        scene.settle();
+        assert_eq!(scene.read(near), written);
     });
 }
 

@@ -178,24 +178,6 @@ fn the_keys_of_a_side_that_has_not_noticed_a_partition_are_not_missing_afterward
 }
 
 #[test]
-fn a_key_is_not_missing_when_it_returns_with_a_node_that_has_joined_on_the_other_side() {
-    simulate(2, || {
-        let (mut scene, [joins, leaves, near]) = Scene::before_join("--replicas 1");
-        scene.split(&[near], Link::Drops);
-        scene.spoil(&[near], &[joins], Link::Drops);
-        scene.spoil(&[joins], &[near], Link::Drops);
-        wait_until_it_serves(near);
-        wait_until_it_serves(leaves);
-        scene.start_with(joins, &format!("-h {}", location(leaves)));
-        sleep(ms(1_000));
-        scene.leave(leaves);
-        heal_so_that_one_side_settles_first(&scene, &[near], &[joins]);
-        scene.read(near);
-        scene.finish();
-    });
-}
-
-#[test]
 fn a_key_that_a_large_other_side_has_created_is_not_missing() {
     simulate(1, || {
         let (scene, [near, one, two]) = Scene::of("--replicas 2");

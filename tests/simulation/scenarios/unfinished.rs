@@ -111,7 +111,7 @@ fn begin_refused(scene: &Scene, primary: Host, full: Host) -> [Write; 1] {
 
 #[test]
 fn a_joiner_believes_the_peers_that_know_of_an_undo() {
-    simulate(1, || {
+    simulate(4, || {
         let (mut scene, [joins, primary, full, hangs]) = Scene::before_join("--data");
         let writes = begin_refused(&scene, primary, full);
         scene.spoil(&[primary], &[hangs], NO_COPIES);
