@@ -99,19 +99,16 @@ fn a_key_is_not_missing_until_its_last_crashed_replica_has_returned_or_is_declar
 }
 
 #[test]
-fn a_key_is_not_missing_while_its_replica_may_have_handed_it_to_another_lost_member() {
+fn a_key_is_not_missing_while_its_replicas_may_have_handed_it_to_another_lost_member() {
     simulate(1, || {
-        let (scene, [leaves, heir, near]) = Scene::of("--replicas 1");
+        let (scene, [one, two, _, near]) = Scene::of("--replicas 2");
         scene.split(&[near], Link::Drops);
-        sleep(DETECTION);
-        scene.leave(leaves);
-        assert!(call(near, |node| node.declare_gone((&location(leaves)).into())).unwrap());
-        scene.spoil(&[near], &[heir], Link::DelaysCalls("pull", ms(3_000)));
-        scene.spoil(&[heir], &[near], Link::DelaysCalls("pull", ms(3_000)));
-        for _ in 0..50 {
-            scene.begin(&[near], Judge::read);
-            sleep(ms(100));
+        sleep(2 * DETECTION);
+        for host in [one, two] {
+            scene.leave(host);
+            assert!(call(near, |node| node.declare_gone((&location(host)).into())).unwrap());
         }
+        assert_hidden(&scene, near);
         scene.finish();
     });
 }
