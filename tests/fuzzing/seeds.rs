@@ -7,9 +7,9 @@ use thrift::protocol::{
     TMessageType, TOutputProtocol, TSerializable, TType,
 };
 use thrifty_p2p::diststore::{
-    Ballot, ChangedKeys, CommittedKeys, Configuration, Copy, Cursor, HeldCopy, KeyPage, KeyRange,
-    KeyValue, ListedKey, NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull,
-    ReadResult, RebalanceStatus, RecentWrite, RecentWrites, Refused, Rejection, Relayed,
+    Ballot, ChangedKeys, CommittedKeys, Configuration, Copy, Cursor, Gap, HeldCopy, KeyPage,
+    KeyRange, KeyValue, ListedKey, NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply,
+    Pull, ReadResult, RebalanceStatus, RecentWrite, RecentWrites, Refused, Rejection, Relayed,
     ReplicateResult, Report, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
     StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId,
     WriteResult,
@@ -421,7 +421,7 @@ fn records(name: &str, records: &[impl TSerializable]) -> Seed {
 
 fn replies() -> Vec<Seed> {
     let value = || Some(b"value".to_vec());
-    let history = PlacementHistory::new(
+    let mut history = PlacementHistory::new(
         vec![vec![process(9901)], vec![process(9900), process(9901)]],
         read_placement_id(),
         3,
@@ -431,6 +431,8 @@ fn replies() -> Vec<Seed> {
         7,
         UNIX_MILLIS,
     );
+    let lost = || vec![process(9901)];
+    history.gaps = Some(vec![Gap::new(lost(), lost(), lost(), UNIX_MILLIS)]);
     let event = Event {
         sequence: Some(UNIX_MILLIS << 10),
         at: Some(UNIX_MILLIS),

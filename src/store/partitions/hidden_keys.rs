@@ -87,12 +87,8 @@ impl HiddenKeys {
             return true;
         }
         // A member that is not away any more has either returned or been given up, and the rebalance will follow.
-        let away = self.members_away();
-        let is_decided = self
-            .view
-            .routing()
-            .gap_members()
-            .any(|member| !away.contains(member));
+        let (away, routing) = (self.members_away(), self.view.routing());
+        let is_decided = routing.gap_members().any(|member| !away.contains(member));
         is_decided || self.check_entry(key, entry).is_ok()
     }
 

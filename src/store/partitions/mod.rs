@@ -9,7 +9,7 @@
 //! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.
 //!
 //! In both modes, `guard` refuses the calls that this node may not serve, and `hidden_keys` recognizes the keys that
-//! absent members may hold. This module depends on `cluster` and `storage`.
+//! absent members may hold. This module depends on `cluster`.
 
 pub(super) mod confirmations;
 pub(super) mod guard;
