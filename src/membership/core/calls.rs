@@ -82,12 +82,6 @@ impl Membership {
         }
     }
 
-    /// Returns true if the member is DOWN and there is proof that its process has exited.
-    pub(super) fn has_ended(&self, member: &Member) -> bool {
-        let is_down = member.status == Status::Down && !member.is_legacy();
-        is_down && member.location != self.me && !self.out_of_reach.contains_key(&member.location)
-    }
-
     /// Picks a random member that has exited and was not declared gone. Each probe reports one such
     /// member, because a rumor can miss a node, and digests do not reveal that a node lacks the proof
     /// of an exit.

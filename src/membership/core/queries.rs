@@ -111,6 +111,12 @@ impl Membership {
         self.members().filter(is_expected).map(|it| &it.location)
     }
 
+    /// Returns true if the member is DOWN and there is proof that its process has exited.
+    pub(super) fn has_ended(&self, member: &Member) -> bool {
+        let is_down = member.status == Status::Down && !member.is_legacy();
+        is_down && member.location != self.me && !self.out_of_reach.contains_key(&member.location)
+    }
+
     /// Returns true if an operator has declared the member gone since it last changed its record.
     pub(super) fn is_declared_gone(&self, member: &Member) -> bool {
         let declared = self.declared_gone.get(&member.location);

@@ -54,16 +54,6 @@ impl Gap {
 }
 
 impl Rebalance {
-    /// Records the members that are running or may come back with their keys, and the present cluster time.
-    pub fn set_expected_members(&mut self, expected: BTreeSet<Location>, now: i64) {
-        self.now = now;
-        if self.expected_members != expected {
-            self.expected_members = expected;
-            self.changes += 1;
-            self.advance();
-        }
-    }
-
     /// Records which members the read placement has lost. This must happen before the switch to a placement
     /// without them.
     pub(super) fn record_losses(&mut self) {

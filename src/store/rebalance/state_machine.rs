@@ -63,6 +63,16 @@ impl Rebalance {
         }
     }
 
+    /// Records the members that are running or may come back with their keys, and the present cluster time.
+    pub fn set_expected_members(&mut self, expected: BTreeSet<Location>, now: i64) {
+        self.now = now;
+        if self.expected_members != expected {
+            self.expected_members = expected;
+            self.changes += 1;
+            self.advance();
+        }
+    }
+
     /// Stops waiting for the writes that a former member made while this node was out of service. Returns true if
     /// this node was waiting for them.
     pub fn give_up_writes_of(&mut self, member: &Location) -> bool {
