@@ -43,5 +43,6 @@ mod run;
 mod scenarios;
 mod scene;
 mod story;
+mod trial;
 mod watcher;
 mod workload;

@@ -1,15 +1,13 @@
 //! One node runs, but its peers cannot use it. The others must go on without it, and must remove nobody else.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use thrifty_p2p::endpoint::BindOptions;
 use thrifty_p2p::handler::{PlainLocator, serve};
-use thrifty_p2p::location::Location;
-use thrifty_p2p::locator::{LocatorSyncProcessor, TLocatorSyncClient};
+use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
 
-use crate::cluster::{Cluster, call, client, location, stats};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
 use crate::judge::Judge;
 use crate::kernel::NetworkFault::{Bandwidth, ClosedPort, LostAddress, NoOutgoing, PacketSize};
@@ -21,104 +19,9 @@ use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
 use crate::story::{has_logged, hosts_that_logged};
-use crate::workload::Workload;
+use crate::trial::{CLOSED_PORT, SLOW_DISK, Trial, WITHDRAWAL, in_both_modes, locations, ring_at};
 
-const CLOSED_PORT: Defect = Defect::Network(ClosedPort(Firewall::Drops));
-const SLOW_DISK: Defect = Defect::SlowDisk(ms(2_000));
 const STARVED: Defect = Defect::Processor(ProcessorFault::Starved(ms(1_200), ms(50)));
-
-/// What a node logs when it goes out of service.
-const WITHDRAWAL: &str = "this node is out of service";
-
-/// Runs a scenario in each `--on-split` mode. Its arguments are that option and a number of nodes.
-fn in_both_modes(scenario: impl FnOnce(&str, Host)) {
-    simulate_seeds(amount(2, 6), |seed| {
-        let mode = ["--on-split continue", "--on-split stop"][seed as usize % 2];
-        scenario(mode, [3, 5, 4][seed as usize / 2 % 3]);
-    });
-}
-
-/// Returns the sorted members on the ring of a node.
-fn ring_at(host: Host) -> Vec<Location> {
-    let members = call(host, |node| node.get_all()).unwrap();
-    let mut ring: Vec<Location> = members
-        .into_iter()
-        .map(|it| Location::try_from(&it).unwrap())
-        .collect();
-    ring.sort();
-    ring
-}
-
-fn locations(hosts: &[Host]) -> Vec<Location> {
-    hosts.iter().copied().map(location).collect()
-}
-
-/// A cluster under load, in which one node is going to be faulty.
-struct Trial {
-    cluster: Cluster,
-    workload: Workload,
-    bad: Host,
-    healthy: Vec<Host>,
-}
-
-impl Trial {
-    fn start(nodes: Host, options: &str) -> Trial {
-        let cluster = Cluster::of(nodes, options);
-        let workload = Workload::start(&cluster, Duration::ZERO);
-        let mut healthy = cluster.running();
-        let bad = any(&healthy);
-        healthy.retain(|host| *host != bad);
-        Trial {
-            cluster,
-            workload,
-            bad,
-            healthy,
-        }
-    }
-
-    /// Causes a fault, and checks that the healthy nodes recover in time and keep serving.
-    fn assert_recovery_from(&mut self, fault: impl FnOnce(&mut Cluster, Host)) {
-        self.assert_recovery_within(RECOVERY_TIME, fault);
-    }
-
-    fn assert_recovery_within(&mut self, time: Duration, fault: impl FnOnce(&mut Cluster, Host)) {
-        let meter = Meter::start(&self.workload, &self.healthy);
-        let former = meter.measure();
-        self.workload.rush();
-        sleep(up_to(20));
-        let began = now();
-        fault(&mut self.cluster, self.bad);
-        sleep(time.saturating_sub(now() - began));
-        meter.assert_half_of(former, amount(2, 6));
-    }
-
-    /// Gives the bad node a defect, and waits under load until the node goes out of service.
-    fn take_out(&self, defect: Defect) {
-        let (_load, before) = (
-            Meter::start(&self.workload, &self.healthy),
-            hosts_that_logged(WITHDRAWAL),
-        );
-        defect.inflict(&self.cluster, self.bad);
-        let is_out = eventually(RECOVERY_TIME, || hosts_that_logged(WITHDRAWAL) != before);
-        assert!(is_out, "the bad node stays in service");
-    }
-
-    /// Keeps the healthy nodes busy for longer than it takes to find a fault.
-    fn keep_busy(&self) {
-        let _load = Meter::start(&self.workload, &self.healthy);
-        sleep(RECOVERY_TIME + ms(5_000));
-    }
-
-    /// Repairs all hosts. Every node must then return to service by itself.
-    fn finish(self) {
-        for host in self.cluster.running() {
-            Defect::repair(&self.cluster, host);
-        }
-        self.cluster.heal();
-        self.cluster.settle();
-        self.workload.finish(&self.cluster);
-    }
-}
 
 /// Checks the whole course of a defect. The logs must give one of the `reasons`.
 fn assert_survives(defect: Defect, options: &str, reasons: &[&str]) {
