@@ -241,7 +241,7 @@ service Locator extends Base {
     HealthFinding health_examine(1: string network, 2: Location location, 3: string admitted_fault),
     /**
      * Tells the process of this `generation` that most of its examiners have found a fault in it. If
-     * `can_be_spared` is true, the process takes itself out of service.
+     * `can_be_spared` is true and the process agrees, it takes itself out of service.
      */
     void health_verdict(1: i64 generation, 2: string fault, 3: bool can_be_spared),
 }

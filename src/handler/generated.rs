@@ -129,8 +129,9 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
         fault: String,
         can_be_spared: bool,
     ) -> thrift::Result<()> {
-        self.node()
-            .accept_verdict(generation, &fault, can_be_spared);
+        let node = self.node();
+        let can_be_spared = can_be_spared && self.can_spare_member(node.location());
+        node.answer_verdict(generation, &fault, can_be_spared);
         Ok(())
     }
 

@@ -59,9 +59,11 @@ pub enum Reply {
 pub enum Failure {
     /// The peer does not know the method, which means that it is a legacy node.
     UnknownMethod,
-    /// The connection was refused, because the process has exited or a firewall rejects packets. This
-    /// leads to a short suspect timeout.
+    /// The connection was refused, and there is a sign that the process has exited. This leads to the shortest
+    /// suspect timeout.
     Refused,
+    /// The connection was refused, but a firewall may have done that.
+    Rejected,
     /// The call timed out, there is no route to the host, or the reply was unreadable. The driver
     /// reports this failure when in doubt, because it leads to the longer suspect timeout.
     NoReply,

@@ -55,31 +55,59 @@ pub const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a member that received `ping_req` waits for the target's reply. It is shorter than
 /// [`CALL_TIMEOUT`], so that a negative answer still reaches the caller in time.
 pub const PING_REQ_TIMEOUT: Duration = Duration::from_millis(400);
+const _: () = assert!(PING_REQ_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
 
 /// The number of members that are sent `ping_req` before a member is suspected (the parameter k of
 /// SWIM).
 pub const PING_REQ_FANOUT: usize = 3;
 
-/// The time from SUSPECT to DOWN if the connection was refused, which suggests that the host is up but
-/// the process has exited. It leaves time for a restart or a refutation.
+/// Other members call a node at least once in this time, and answer at least one of its calls.
+pub(crate) const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
+const _: () = assert!(ONE_WAY_TIME.as_millis() > PROBE_INTERVAL.as_millis());
+
+/// A node that has not heard from another member for this long is isolated. It may soon be declared down, so it stops
+/// serving.
+pub(crate) const ISOLATED_AFTER: Duration = Duration::from_secs(2);
+const _: () = assert!(ISOLATED_AFTER.as_millis() > PROBE_INTERVAL.as_millis());
+
+/// The time from SUSPECT to DOWN if the connection was refused, and the process has probably exited. It leaves time
+/// for a restart.
 pub const REFUSED_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time from SUSPECT to DOWN if there was no reply. It is longer than the pauses of a process on a
-/// busy machine, and is extended further if this node's local health is bad.
-pub const SUSPECT_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The time from SUSPECT to DOWN if the service reported the member as unreachable and the connection
-/// was refused. The whole detection then takes about 200 ms.
+/// Replaces [`REFUSED_SUSPECT_TIMEOUT`] if the service has reported the member as unreachable. The whole detection
+/// then takes about 200 ms.
 pub const URGENT_REFUSED_SUSPECT_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// The time from SUSPECT to DOWN if the service reported the member as unreachable and there was no
-/// reply. It is extended if this node's local health is bad.
+/// The time from SUSPECT to DOWN if the connection was refused, but nothing else shows that the process has exited.
+/// A firewall may block the calls in one direction. The next call in the other direction then reveals the suspicion,
+/// and the member refutes it before anybody continues without it.
+pub(crate) const REJECTED_SUSPECT_TIMEOUT: Duration = ONE_WAY_TIME;
+
+/// The time from SUSPECT to DOWN if there was no reply. It is longer than the pauses of a process on a
+/// busy machine, and is multiplied by this node's patience.
+pub const SUSPECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Replaces [`SUSPECT_TIMEOUT`] if the service has reported the member as unreachable.
 ///
 /// The whole detection takes less than 5 s: 1.5 s until the first call fails, 1 s for the direct and
-/// indirect probes, and then this timeout. A node that has lost contact stops serving its keys after 2
-/// s. The indirect probe and this timeout together take longer than that, so a node is never replaced
-/// while it is still serving.
+/// indirect probes, and then this timeout. A node that has lost contact is isolated by then, so it is never
+/// replaced while it is still serving.
 pub const URGENT_SUSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+const _: () = assert!(URGENT_SUSPECT_TIMEOUT.as_millis() >= ISOLATED_AFTER.as_millis());
+
+/// The largest factor by which a node that seems slow itself lengthens its timeouts. A suspect then gets 16 s. If the
+/// cause is this node's own link, the others take it out of service in that time. It would otherwise go on without them.
+pub(crate) const MAX_PATIENCE: u32 = 4;
+
+/// How long a late reply counts towards the local health. A node probes several members in this time.
+pub(crate) const LATE_MEMORY: Duration = Duration::from_secs(5);
+
+/// The shortest time that a member gets to reply directly after it has replied to a helper.
+pub(crate) const SECOND_CHANCE: Duration = Duration::from_millis(100);
+
+/// Replaces [`SECOND_CHANCE`] if the member's host still accepts connections. The kernel does that even for a
+/// process that gets no processor time, so the link is probably intact.
+pub(crate) const BUSY_CHANCE: Duration = Duration::from_secs(5);
 
 /// The average number of nodes that tell a suspect about the suspicion. It is high enough that at least
 /// one of them is likely to get through.
@@ -87,14 +115,14 @@ pub const SUSPECT_NOTIFIERS: f64 = 8.0;
 
 /// How late a tick must be for the process to count as paused. It equals [`CALL_TIMEOUT`], because
 /// after such a pause calls time out through no fault of the peers.
-pub const PAUSE_THRESHOLD: Duration = Duration::from_millis(500);
+pub const PAUSE_THRESHOLD: Duration = CALL_TIMEOUT;
 
 /// How long the tombstone of a LEFT member is kept, so that late rumors are recognized as stale.
 pub const LEFT_RETENTION: Duration = Duration::from_secs(3600);
 
 /// The minimum time for which a leaving node keeps replying. It equals [`CALL_TIMEOUT`], so that calls
 /// from nodes that did not know about the leave yet still get a reply.
-pub const LEAVE_LINGER: Duration = Duration::from_millis(500);
+pub const LEAVE_LINGER: Duration = CALL_TIMEOUT;
 
 /// The maximum number of calls in flight. It is enough to gossip at full speed while half of the calls
 /// time out.

@@ -8,6 +8,7 @@ mod calls;
 mod failure_detector;
 mod inputs;
 mod legacy;
+mod local_health;
 pub(super) mod merge;
 mod queries;
 mod reports;
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::local_health::LocalHealth;
 use self::timers::Timers;
 use super::action::{Action, Call, Failure, Token};
 use super::config::{self, Config};
@@ -63,7 +65,7 @@ struct IndirectProbe {
     pub incarnation: i64,
     /// Helpers that have not replied yet.
     pub awaited: usize,
-    /// True while no helper has replied, which suggests that this node itself is cut off.
+    /// True while no helper in service has replied, which suggests that this node itself is cut off.
     pub is_cut_off: bool,
 }
 
@@ -90,9 +92,7 @@ pub struct Membership {
     rumors: Vec<Location>,
     /// True if this node has withdrawn its own record because it was too far ahead of the cluster time.
     was_ahead: bool,
-    /// A score for how slow this node itself appears to be, where 0 is healthy (see
-    /// `failure_detector`).
-    local_health: u32,
+    local_health: LocalHealth,
     /// The calls in flight. Tokens increase with time.
     calls: BTreeMap<Token, Call>,
     last_token: u64,
@@ -107,8 +107,6 @@ pub struct Membership {
     indirect_probes: BTreeMap<Location, IndirectProbe>,
     /// The members whose hosts accepted the connection of the latest failed call.
     accepting: BTreeSet<Location>,
-    /// True while the driver finds that many members accept connections but reply late.
-    is_congested: bool,
     /// The members that have replied to a helper but not to this node, each with that helper and the time
     /// at which the link counts as cut.
     doubted_links: BTreeMap<Location, (Location, Duration)>,
@@ -122,9 +120,6 @@ pub struct Membership {
     faults: BTreeMap<Location, String>,
     /// The peer that answered this node's latest successful exchange, and when that call was made.
     last_answer: Option<(Location, Duration)>,
-    /// The members to which a call has failed since any call was last answered, with the time of the first
-    /// such failure.
-    unanswered: BTreeMap<Location, Duration>,
     /// The duration of the fastest exchange with each member since its process is last known to have exited. A new
     /// generation does not reset it, because a slow member gets one each time it is declared down.
     fastest_exchanges: BTreeMap<Location, Duration>,
@@ -163,8 +158,8 @@ pub struct Membership {
     leaving_since: Option<Duration>,
     /// Events that the driver has not taken yet.
     pending_events: Vec<Event>,
-    /// True if a member has left since the driver last called `take_new_leaver`.
-    has_new_leaver: bool,
+    /// True if something that the service must know has changed without an event (see `take_quiet_change`).
+    has_quiet_change: bool,
     /// For each sender, the time until which further rejected gossip is not reported.
     reported: Timers,
 }
@@ -198,7 +193,7 @@ impl Membership {
             contacts: BTreeMap::new(),
             rumors: Vec::new(),
             was_ahead: false,
-            local_health: 0,
+            local_health: LocalHealth::default(),
             calls: BTreeMap::new(),
             last_token: 0,
             outbox: Vec::new(),
@@ -206,13 +201,11 @@ impl Membership {
             timers: Timers::default(),
             indirect_probes: BTreeMap::new(),
             accepting: BTreeSet::new(),
-            is_congested: false,
             doubted_links: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             out_of_reach: BTreeMap::new(),
             faults: BTreeMap::new(),
             last_answer: None,
-            unanswered: BTreeMap::new(),
             fastest_exchanges: BTreeMap::new(),
             declared_gone: BTreeMap::new(),
             keeps_out_of_reach: false,
@@ -231,7 +224,7 @@ impl Membership {
             running_since: now.monotonic,
             leaving_since: None,
             pending_events: Vec::new(),
-            has_new_leaver: false,
+            has_quiet_change: false,
             reported: Timers::default(),
         };
         membership.apply(Member {

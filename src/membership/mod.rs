@@ -26,7 +26,8 @@
 //! |---|---|---|
 //! | left | The member announced that it is leaving. | |
 //! | down | The member did not reply and did not refute the suspicion. It is either out of reach or has exited. | |
-//! | out of reach | The member is down, but may be running on the other side of a network partition. | `silent` |
+//! | out of reach | The member is down, but may be running on the other side of a network partition. | |
+//! | silent | The member is out of reach, and has not announced that it is out of service, so it may be serving. | `silent` |
 //! | exited | There is proof that the member's process is not running (see `core/failure_detector`). | `exited`, `has_ended` |
 //! | gone | The member has left, is down, or was dropped by the other members or by an operator. | `gave_up` |
 //! | isolated | This node has not heard from any member for two seconds. A node only says this about itself. | |
@@ -60,10 +61,9 @@
 //! 3. If the indirect probe fails, the caller marks the member SUSPECT, and this spreads as a rumor.
 //!    The suspect stays on all rings. On average, eight of the nodes that learn of the suspicion send
 //!    it to the suspect, so that the suspect can refute it.
-//! 4. Without a refutation, the suspect is marked DOWN and removed from the ring after 1 s (refused) or
-//!    4 s (no reply). This also spreads as a rumor. A node with a bad local health score waits up to
-//!    four times as long for a suspect that does not reply (Lifeguard: Dadgar, Phillips and Currey,
-//!    2018).
+//! 4. Without a refutation, the suspect is marked DOWN and removed from the ring after at most 1.5 s (refused)
+//!    or 4 s (no reply). This also spreads as a rumor. A node that seems slow itself waits up to four
+//!    times as long for a suspect that does not reply (see `core/local_health`).
 //! 5. The DOWN record is kept for a day as a tombstone, and the location is called occasionally. If the
 //!    member is still running, for example after a network partition has healed, that call delivers the
 //!    DOWN record and the member refutes it. No ALIVE or LEFT record of the same generation can replace
@@ -75,7 +75,7 @@
 //!
 //! The driver also reports failed calls of the service that runs on the node (see
 //! [`report_unreachable`](Membership::report_unreachable)). The member is then probed immediately and
-//! with shorter timeouts. If the connection is refused, steps 1 to 4 take about 200 ms.
+//! with shorter timeouts. If the process has exited, steps 1 to 4 take about 200 ms.
 //!
 //! # The grace period after a network partition
 //!
@@ -118,6 +118,7 @@
 //! | `core/calls` | how calls are made, and what an `exchange` contains |
 //! | `core/merge`, `core/apply` | merging received records, and acting on a changed record |
 //! | `core/failure_detector` | how failed calls lead to SUSPECT and DOWN |
+//! | `core/local_health` | whether this node is the slow one |
 //! | `core/withdrawal` | how a member that is out of service declares itself DOWN, and returns |
 //! | `core/legacy` | legacy nodes, which do not know `exchange` |
 //! | `member`, `tags`, `table`, `gossip` | the member record, its tags, the table of all records, and the gossip message |

@@ -37,17 +37,22 @@ impl Node {
 
     /// Classifies a failed call for the failure detector.
     ///
-    /// A closed connection does not count as a refusal, because a server that is short of threads
-    /// closes connections but may still answer other callers. If the node requires proof that a process
-    /// has exited, a refused connection without such proof counts as a missing reply.
+    /// A closed connection does not count as a refusal, because a server that is short of threads closes connections
+    /// but may still answer other callers. A refusal suggests an exit only if the peer has also closed a connection,
+    /// which a firewall does not do. If the node requires proof of an exit, nothing less counts.
     pub(super) fn failure_of(&self, peer: &Location, error: &Error) -> Failure {
-        let shared = &self.shared;
-        let is_believed =
-            || !shared.requires_proof.load(Relaxed) || shared.local_peers.ended(peer).is_some();
-        match error {
-            e if e.is_unknown_method() => Failure::UnknownMethod,
-            e if e.refuses_connections() && is_believed() => Failure::Refused,
-            _ => Failure::NoReply,
+        if error.is_unknown_method() {
+            Failure::UnknownMethod
+        } else if !error.refuses_connections() {
+            Failure::NoReply
+        } else if self.shared.local_peers.ended(peer).is_some() {
+            Failure::Refused
+        } else if self.shared.requires_proof.load(Relaxed) {
+            Failure::NoReply
+        } else if self.dialer().hangups().is_recent(peer) {
+            Failure::Refused
+        } else {
+            Failure::Rejected
         }
     }
 
@@ -67,7 +72,7 @@ impl Node {
 
     /// Returns true if `location` replies to a ping. Blocks for up to the timeout of an indirect probe.
     pub(crate) fn ping(&self, location: &Location) -> bool {
-        let timeout = self.patient(config::PING_REQ_TIMEOUT);
+        let timeout = config::PING_REQ_TIMEOUT * self.patience();
         self.call(timeout, location, |peer| peer.ping()).is_ok()
     }
 

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Action, Event, Failure, Gossip, Outcome, Reply, Request, config};
-use crate::sys::{Instant, thread};
+use crate::sys::thread;
 
 /// After this long without contact, a node compares clocks before it serves again, because a machine
 /// that was suspended may not know how much time has passed.
@@ -73,7 +73,6 @@ impl Node {
         let mut state = shared.state.lock();
         while !state.stopped {
             let now = shared.now();
-            state.membership.set_congested(self.is_congested());
             let actions = state.membership.tick(now);
             shared.collect(&mut state);
             state = shared.publish(state);
@@ -111,7 +110,7 @@ impl Node {
             return self.decide(|membership, now| membership.lose_call(now, action.token));
         };
         let has_contact = matches!(outcome, Ok(Reply::Gossip(_)));
-        let has_failed = matches!(outcome, Err(Failure::NoReply | Failure::Refused));
+        let has_failed = matches!(outcome, Err(failure) if failure != Failure::UnknownMethod);
         let peers = &self.shared.local_peers;
         let ended = outcome.is_err().then(|| peers.ended(&action.peer));
         let more = self.decide(|membership, now| {
@@ -143,7 +142,7 @@ impl Node {
     /// peer's health. What a reply says about the health of members is stored in `news`.
     fn perform(&self, action: &Action, news: &mut HealthNews) -> Option<Outcome> {
         let peer = &action.peer;
-        let timeout = self.patient(config::CALL_TIMEOUT);
+        let timeout = config::CALL_TIMEOUT * self.patience();
         let to_wire = |all: &[Location]| all.iter().map(Into::into).collect();
         let mut agreed = Ok(());
         if let Request::Exchange(gossip) = &action.request {
@@ -180,12 +179,7 @@ impl Node {
                 Ok(Reply::Done)
             }
         };
-        let began = Instant::now();
         let outcome = agreed.and_then(|()| self.call(timeout, peer, request));
-        // A helper's reply may be late because of the member that it probes, so only exchanges count.
-        if matches!(action.request, Request::Exchange(_)) {
-            self.record_exchange(peer, began.elapsed(), outcome.as_ref().err());
-        }
         if let Err(Error::Io(e)) = &outcome {
             warn!("skipped a call to {peer} because of a local error: {e}");
             return None;

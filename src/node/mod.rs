@@ -22,7 +22,6 @@ mod addresses;
 mod callback;
 mod calls;
 mod clock;
-mod congestion;
 mod driver;
 mod events;
 mod exchange;
@@ -52,7 +51,6 @@ use crate::rpc::dialer::Dialer;
 use crate::rpc::tls::identity::{Identity, TlsStatus};
 
 pub use self::activity::Count;
-pub(crate) use self::congestion::PATIENCE;
 pub use self::health::Vitals;
 
 /// A member of a cluster. Cloning is cheap, and clones refer to the same node.
@@ -250,6 +248,21 @@ impl Node {
                 .map(|(location, since)| (location.clone(), now.saturating_sub(since)))
                 .collect()
         })
+    }
+
+    /// Returns the members that are out of reach and may be serving. A member that is out of service is known not to be.
+    pub(crate) fn silent_members(&self) -> Vec<Location> {
+        self.read(|membership| membership.silent().cloned().collect())
+    }
+
+    /// Returns the factor by which this node lengthens its timeouts, because it seems slow itself.
+    pub(crate) fn patience(&self) -> u32 {
+        self.read(Membership::patience)
+    }
+
+    /// Returns true if this node seems so slow itself that it should make no calls to find out why others are slow.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.read(Membership::is_overloaded)
     }
 
     /// Returns the cluster time at which this node last learned that the others had declared it down

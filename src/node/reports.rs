@@ -15,9 +15,9 @@ impl Node {
     }
 
     /// Reports that a call to `location` is slow, so that the member is probed immediately, unless this node is
-    /// congested. Does not block.
+    /// overloaded. Does not block.
     pub(crate) fn report_slow(&self, location: &Location) {
-        if self.is_congested() {
+        if self.is_overloaded() {
             return;
         }
         let failure = Failure::NoReply;

@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
-use super::congestion::Congestion;
 use super::events::PendingEvents;
 use super::health::Health;
 use super::local_peers::LocalPeers;
@@ -18,16 +17,12 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::hash_ring::HashRing;
 use crate::location::Location;
+use crate::membership::config::ISOLATED_AFTER;
 use crate::membership::{Config, Event, EventKind, Membership, Now, RejectReason, Tags};
 use crate::sys::{
     ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex, random_bits,
     thread::JoinHandle, unix_time,
 };
-
-/// A node that has not heard from another member for this long is isolated, which means that it may
-/// have been declared down. This time is shorter than the time that the other members need to declare
-/// it down.
-const ISOLATED_AFTER: Duration = Duration::from_secs(2);
 
 /// The state of one node.
 pub(super) struct Shared {
@@ -61,7 +56,6 @@ pub(super) struct Shared {
     pub requires_proof: AtomicBool,
     /// The state of the health checks.
     pub health: Health,
-    pub congestion: Congestion,
     /// The node's counters and event history.
     pub activity: Activity,
     /// The node's own threads, joined when it stops.
@@ -144,7 +138,7 @@ struct View {
     /// True if the ring has at most one member that is not a legacy node, normally this node. It then
     /// cannot be isolated, because legacy nodes do not declare it down.
     is_alone: bool,
-    /// The number of members that are down but may be running on the other side of a network partition.
+    /// The number of members that are down but may be serving on the other side of a network partition.
     silent: usize,
 }
 
@@ -207,7 +201,6 @@ impl Shared {
             local_peers,
             requires_proof: AtomicBool::new(false),
             health: Health::default(),
-            congestion: Congestion::default(),
             activity: Activity::new(now.unix_millis),
             threads: Mutex::default(),
         }
@@ -238,11 +231,11 @@ impl Shared {
     /// are passed on. Only the driver calls this, so rings are computed one at a time even though the
     /// lock is released during the computation. Returns the reacquired lock.
     pub fn publish<'a>(&'a self, mut state: UnfairGuard<'a, State>) -> UnfairGuard<'a, State> {
-        while state.membership.take_new_leaver() || !state.new_events.is_empty() {
+        while state.membership.take_quiet_change() || !state.new_events.is_empty() {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
             let live = state.membership.live();
             let live = live.map(|(location, generation)| (location.clone(), generation));
-            let (live, silent) = (live.collect(), state.membership.out_of_reach().count());
+            let (live, silent) = (live.collect(), state.membership.silent().count());
             let all = state.membership.members();
             let all = all.map(|member| (member.location.clone(), member.generation));
             let all: BTreeMap<Location, i64> = all.collect();
@@ -288,16 +281,22 @@ impl Shared {
     /// [`millis`](Shared::millis)). Must be called after the reply has been merged. If this call ends an
     /// isolation, returns how long the node had been without contact.
     pub fn record_contact(&self, began: u64) -> Option<Duration> {
-        if self.is_isolated_at(began) {
+        let silence = self.isolation_at(began);
+        if silence.is_some() {
             self.isolations.fetch_add(1, Release);
         }
         let before = self.contact_at.fetch_max(began, Release);
-        let silence = Duration::from_millis(began.saturating_sub(before));
-        (silence >= ISOLATED_AFTER).then_some(silence)
+        // Of several calls that return together, only the first one ends the isolation.
+        silence.filter(|_| began >= before + ISOLATED_AFTER.as_millis() as u64)
     }
 
-    fn is_isolated_at(&self, millis: u64) -> bool {
-        self.silence_at(millis) >= ISOLATED_AFTER
+    /// If this node was isolated at the given time, returns how long it had been without contact. A node that is alone
+    /// is never isolated, because it has no member to hear from.
+    fn isolation_at(&self, millis: u64) -> Option<Duration> {
+        // The view is read first, because `change_view` resets the silence before it replaces the view.
+        let is_alone = self.view.load().is_alone;
+        let silence = self.silence_at(millis);
+        (!is_alone && silence >= ISOLATED_AFTER).then_some(silence)
     }
 
     /// Returns how long this node had been without contact at the given time.
@@ -336,8 +335,7 @@ impl Node {
     /// Returns true if another member has recently answered this node, or if the node is alone. Otherwise
     /// the other members may have declared it down.
     pub(crate) fn has_contact(&self) -> bool {
-        let shared = &self.shared;
-        shared.view.load().is_alone || !shared.is_isolated_at(shared.millis())
+        self.shared.isolation_at(self.shared.millis()).is_none()
     }
 
     /// Returns how often this node has been isolated, whether or not any request noticed the isolation.
@@ -345,9 +343,9 @@ impl Node {
         self.shared.isolations.load(Acquire)
     }
 
-    /// Returns the number of members that are down but may be running on the other side of a network
+    /// Returns the number of members that are down but may be serving on the other side of a network
     /// partition.
-    pub(crate) fn out_of_reach_count(&self) -> usize {
+    pub(crate) fn silent_count(&self) -> usize {
         self.shared.view.load().silent
     }
 

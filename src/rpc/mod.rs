@@ -25,6 +25,7 @@ pub mod dispatch;
 pub(crate) mod duplex;
 #[doc(hidden)]
 pub mod fanout;
+mod hangups;
 pub mod limits;
 mod message;
 pub mod method_times;

@@ -82,7 +82,7 @@ impl Membership {
             }
             Status::Down => self.on_down(member, suspect_since),
             Status::Left => {
-                self.has_new_leaver = true;
+                self.has_quiet_change = true;
                 self.fastest_exchanges.remove(location);
                 self.remove_from_ring(location, EventKind::Left);
                 self.keep_record(location, config::LEFT_RETENTION);
@@ -158,7 +158,6 @@ impl Membership {
 
     fn remove_from_ring(&mut self, location: &Location, kind: EventKind) {
         self.contacts.remove(location);
-        self.unanswered.remove(location);
         self.urgent.remove(location);
         // The service still calls a member that is leaving, so its detour stays.
         if kind != EventKind::Left {
@@ -217,7 +216,7 @@ impl Membership {
         } else {
             config::SUSPECT_TIMEOUT
         };
-        timeout * (self.local_health + 1)
+        timeout * self.patience()
     }
 
     /// Marks the link to a member as not cut, because the member has replied directly or is gone.

@@ -27,22 +27,14 @@
 //!   other members, and they repeat the news in their probes.
 //! - An operator's declaration ([`declare_gone`](Membership::declare_gone)).
 //!
-//! A refused connection is not proof, and only makes a member DOWN sooner. A host refuses connections
-//! after the process has exited, but so does a firewall that rejects packets with ICMP or a TCP reset.
-//! The end of an established connection is not proof either. A firewall can forge a reset, and a FIN
-//! can come from a proxy or tunnel that stops, or from a process that closes the connection and keeps
-//! running.
-//!
-//! # Local health
-//!
-//! To a slow node, all other nodes seem slow. Each node therefore keeps a score of signs that it is
-//! slow itself, and a worse score makes its suspect timeouts longer. This is the local health
-//! multiplier of Lifeguard (Dadgar, Phillips and Currey, 2018).
+//! A refused connection is not proof. A host refuses connections after the process has exited, but so does a
+//! firewall that rejects packets with ICMP or a TCP reset. The end of an established connection is not proof either,
+//! because a FIN can come from a proxy or tunnel that stops, or from a process that closes the connection and keeps
+//! running. Both together make an exit likely, and make the member DOWN sooner.
 
 use std::mem;
 use std::time::Duration;
 
-use super::queries::ONE_WAY_TIME;
 use super::{Contact, IndirectProbe, Membership};
 use crate::location::Location;
 use crate::membership::action::{Call, Failure, Purpose, Request};
@@ -50,17 +42,6 @@ use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
 use crate::membership::tags::Tags;
-
-/// The worst local health score. At this score the suspect timeout is four times as long, so a member
-/// that does not reply is DOWN after 16 s.
-const WORST_HEALTH: u32 = 3;
-
-/// The shortest time that a member gets to reply directly after it has replied to a helper.
-const SECOND_CHANCE: Duration = Duration::from_millis(100);
-
-/// Replaces `SECOND_CHANCE` if the member's host still accepts connections. The kernel does that even for a
-/// process that gets no processor time, so the link is probably intact.
-const BUSY_CHANCE: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// Records whether the connection was established for a call to `peer` that has just failed.
@@ -72,23 +53,19 @@ impl Membership {
         }
     }
 
-    /// Records whether many members are accepting connections but replying late.
-    pub(crate) fn set_congested(&mut self, is_congested: bool) {
-        self.is_congested = is_congested;
-    }
-
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
         if self.ring.contains(&call.peer) {
-            self.unanswered
-                .entry(call.peer.clone())
-                .or_insert(self.now.monotonic);
+            self.local_health.on_failure();
         }
         match &call.purpose {
             Purpose::PingReq(target) => return self.on_ping_req_reply(target, &call.peer, None),
             Purpose::LegacyNotify => return,
             Purpose::Gossip => self.count_exchange(false),
             Purpose::Probe | Purpose::ProbeLegacy => {}
+        }
+        if self.accepting.contains(&call.peer) {
+            self.on_late_reply(&call.peer);
         }
         if self.cut_links.contains_key(&call.peer) {
             self.probe_later(&call.peer, config::PROBE_INTERVAL);
@@ -101,7 +78,7 @@ impl Membership {
             Some(member) if member.status.is_live() || self.is_needed_leaver(&member) => {
                 self.start_indirect_probe(&member, failure, call.called_at);
             }
-            Some(member) if member.status == Status::Down && failure == Failure::Refused => {
+            Some(member) if member.status == Status::Down && failure != Failure::NoReply => {
                 self.end_grace(&member.location);
             }
             Some(_) => {}
@@ -122,9 +99,6 @@ impl Membership {
         helper: &Location,
         reached: Option<bool>,
     ) {
-        if reached.is_some() {
-            self.unanswered.clear();
-        }
         let Some(probe) = self.indirect_probes.get_mut(target) else {
             return;
         };
@@ -150,12 +124,12 @@ impl Membership {
         // On a busy host, a call can time out although the link works, and a detour would only add load.
         // The helper's reply needed two calls, so it shows how long a single call can take at present.
         let now = self.now.monotonic;
-        let patience = if self.accepting.contains(peer) {
-            BUSY_CHANCE
+        let chance = if self.accepting.contains(peer) {
+            config::BUSY_CHANCE
         } else {
-            SECOND_CHANCE.max((now - asked_at) * 2)
+            config::SECOND_CHANCE.max((now - asked_at) * 2)
         };
-        let mut due = now + patience * (self.local_health + 1);
+        let mut due = now + chance * self.patience();
         if let Some((_, earlier)) = self.doubted_links.get(peer) {
             due = due.min(*earlier);
         }
@@ -206,7 +180,7 @@ impl Membership {
             return;
         }
         if let Some(probe) = self.indirect_probes.get_mut(peer) {
-            if failure == Failure::Refused {
+            if probe.failure != Failure::Refused && failure != Failure::NoReply {
                 probe.failure = failure;
             }
             return;
@@ -223,7 +197,8 @@ impl Membership {
             started_at: self.now.monotonic,
             incarnation: member.incarnation,
             awaited: helpers.len(),
-            is_cut_off: !helpers.is_empty(),
+            // A helper that is out of service may be silent because of its own fault.
+            is_cut_off: helpers.iter().any(|helper| self.ring.contains(helper)),
         };
         self.indirect_probes.insert(peer.clone(), probe);
         for helper in &helpers {
@@ -248,19 +223,21 @@ impl Membership {
             return self.end_cut_link(target);
         }
         let has_refuted = member.incarnation != probe.incarnation;
-        if has_refuted
-            || self.has_contact_since(target, probe.called_at)
-            || self.is_unfit_to_judge()
-        {
+        if has_refuted || self.has_contact_since(target, probe.called_at) || !self.may_suspect() {
             return;
         }
         if probe.is_cut_off {
-            self.degrade_health();
+            self.local_health.degrade();
         }
         // If no helper replies either, even a refused connection may be this node's fault.
         let timeout = match probe.failure {
-            Failure::Refused if !probe.is_cut_off => self.refused_suspect_timeout(target),
-            _ => self.suspect_timeout(target),
+            _ if probe.is_cut_off => self.suspect_timeout(target),
+            Failure::Refused if self.urgent.contains(target) => {
+                config::URGENT_REFUSED_SUSPECT_TIMEOUT
+            }
+            Failure::Refused => config::REFUSED_SUSPECT_TIMEOUT,
+            Failure::Rejected => config::REJECTED_SUSPECT_TIMEOUT,
+            Failure::NoReply | Failure::UnknownMethod => self.suspect_timeout(target),
         };
         self.suspect(&member, timeout);
     }
@@ -281,42 +258,33 @@ impl Membership {
         }
     }
 
-    /// Returns the time from SUSPECT to DOWN for a member that refused the connection.
-    fn refused_suspect_timeout(&self, peer: &Location) -> Duration {
-        // If several members refuse and none answers, a firewall may be rejecting this node's calls. The others
-        // must get the time to call this node, which would show that they are running.
-        if self.unanswered.len() > 1 {
-            ONE_WAY_TIME
-        } else if self.urgent.contains(peer) {
-            config::URGENT_REFUSED_SUSPECT_TIMEOUT
-        } else {
-            config::REFUSED_SUSPECT_TIMEOUT
-        }
-    }
-
     /// Records that `call` has been answered by the member that was called.
     pub(super) fn record_answer(&mut self, call: &Call) {
-        self.unanswered.clear();
+        self.local_health.on_answer(call.called_at);
         self.last_answer = Some((call.peer.clone(), call.called_at));
-        if self.ring.contains(&call.peer) {
-            let duration = self.now.monotonic.saturating_sub(call.called_at);
-            let fastest = self
-                .fastest_exchanges
-                .entry(call.peer.clone())
-                .or_insert(duration);
-            *fastest = duration.min(*fastest);
+        if !self.ring.contains(&call.peer) {
+            return;
+        }
+        let duration = self.now.monotonic.saturating_sub(call.called_at);
+        let fastest = self
+            .fastest_exchanges
+            .entry(call.peer.clone())
+            .or_insert(duration);
+        *fastest = duration.min(*fastest);
+        // The time that the distance to a member explains does not make its reply late.
+        if duration >= *fastest + config::CALL_TIMEOUT {
+            self.on_late_reply(&call.peer);
+        } else if call.purpose == Purpose::Probe {
+            let peers = self.ring.len() - 1;
+            self.local_health.on_timely_reply(self.now.monotonic, peers);
         }
     }
 
-    /// Records a sign that this node itself is slow: it was paused, it had to refute a suspicion, or
-    /// none of its helpers replied.
-    pub(super) fn degrade_health(&mut self) {
-        self.local_health = (self.local_health + 1).min(WORST_HEALTH);
-    }
-
-    /// Records that a peer replied in time.
-    pub(super) fn recover_health(&mut self) {
-        self.local_health = self.local_health.saturating_sub(1);
+    fn on_late_reply(&mut self, peer: &Location) {
+        if self.ring.contains(peer) {
+            let (now, peers) = (self.now.monotonic, self.ring.len() - 1);
+            self.local_health.on_late_reply(now, peer, peers);
+        }
     }
 
     /// Returns true if a message from `peer` has arrived after `time`.
@@ -326,18 +294,22 @@ impl Membership {
             .is_some_and(|contact| contact.at > time)
     }
 
-    /// Chooses up to `PING_REQ_FANOUT` ALIVE members that know `ping_req`.
+    /// Chooses up to `PING_REQ_FANOUT` ALIVE members that know `ping_req`. If there are too few, members that are out
+    /// of service make up the number.
     fn sample_helpers(&mut self, target: &Location) -> Vec<Location> {
         let free_calls = config::MAX_CALLS.saturating_sub(self.calls.len());
         let wanted = config::PING_REQ_FANOUT.min(free_calls);
-        let helpers = self.ring.iter().filter(|&member| {
+        let alive = self.ring.iter().filter(|&member| {
             *member != self.me
                 && member != target
                 && !self.is_legacy(member)
                 && self.status_of(member) == Some(Status::Alive)
         });
-        let helpers = helpers.cloned().collect();
-        self.rng.sample(helpers, wanted)
+        let alive = alive.cloned().collect();
+        let mut helpers = self.rng.sample(alive, wanted);
+        let withdrawn = self.faults.keys().filter(|member| **member != self.me);
+        helpers.extend(withdrawn.take(wanted - helpers.len()).cloned());
+        helpers
     }
 
     /// Schedules another call to a candidate, which may still be starting. After `MAX_ATTEMPTS`

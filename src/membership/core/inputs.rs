@@ -66,6 +66,7 @@ impl Membership {
                 Ok(Reply::Gossip(gossip)) => self.on_exchange_reply(call, gossip),
                 Ok(Reply::PingReq(reached)) => {
                     if let Purpose::PingReq(target) = &call.purpose {
+                        self.local_health.on_answer(call.called_at);
                         self.on_ping_req_reply(target, &call.peer, Some(reached));
                     }
                 }
@@ -122,8 +123,8 @@ impl Membership {
     }
 
     /// Reports that a call by the service to a member has failed. The member is probed in the next
-    /// tick. If both the direct and the indirect probe fail, the member is DOWN after
-    /// `URGENT_REFUSED_SUSPECT_TIMEOUT` or `URGENT_SUSPECT_TIMEOUT`. The result is visible in
+    /// tick. If both the direct and the indirect probe fail, the member gets the urgent
+    /// suspect timeouts of [`config`]. The result is visible in
     /// [`status_of`](Membership::status_of) and in the events. A member that has left is probed only to
     /// find a route around a cut link.
     pub fn report_unreachable(&mut self, now: Now, location: &Location, failure: Failure) {
@@ -137,6 +138,11 @@ impl Membership {
             }
             self.probe_soon(location);
         }
+    }
+
+    /// Records that this node was slow to answer its own call.
+    pub(crate) fn report_own_delay(&mut self) {
+        self.local_health.degrade();
     }
 
     /// Records the local kernel's proof that the process of this generation has exited. If the member
@@ -243,7 +249,7 @@ impl Membership {
         for since in self.suspect_since.values_mut() {
             *since += length;
         }
-        self.degrade_health();
+        self.local_health.degrade();
         self.push_event(&self.me.clone(), EventKind::ProcessPaused(length));
         if length > self.config.down_retention / 2 && !self.is_alone() {
             // The other members may have declared this node down and since forgotten it, in which case

@@ -68,7 +68,8 @@ impl Membership {
     /// Handles the member list of a legacy node, and sends the node corrections.
     pub(super) fn on_legacy_reply(&mut self, peer: &Location, listed: &[Location]) {
         self.candidates.remove(peer);
-        self.recover_health();
+        self.local_health
+            .on_timely_reply(self.now.monotonic, self.ring.len().saturating_sub(1));
         self.mark_legacy_alive(peer);
         self.record_contact(peer, None);
         let listed: BTreeSet<&Location> = listed.iter().collect();

@@ -37,6 +37,9 @@ impl Membership {
         }
         let result = self.merge_gossip(&request);
         self.record_contact(&request.sender, Some(request.digest));
+        if self.ring.contains(&request.sender) {
+            self.local_health.on_call(self.now.monotonic);
+        }
         let members = self.reply_records(&request, result.newer);
         Gossip {
             learned: result.learned,
@@ -85,8 +88,6 @@ impl Membership {
         let is_useful = result.learned || reply.learned;
         if is_gossip {
             self.count_exchange(is_useful);
-        } else {
-            self.recover_health();
         }
         // Different digests need no push-pull in two cases. Useful gossip is followed by more gossip
         // anyway, and records that changed here during the call could not have been in the request.
@@ -220,7 +221,7 @@ impl Membership {
             }
             let is_this_process = received.generation == own.generation;
             if is_this_process && received.status != Status::Alive {
-                self.degrade_health();
+                self.local_health.degrade();
             }
             let was_removed = is_this_process && !received.status.is_live();
             let incarnation = received.incarnation.max(own.incarnation);

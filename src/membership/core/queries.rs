@@ -5,15 +5,8 @@ use std::time::Duration;
 
 use super::{Contact, Membership};
 use crate::location::Location;
+use crate::membership::config;
 use crate::membership::member::{Member, Status};
-
-/// Other members call a node at least once in this time, and answer at least one of its calls. A node that
-/// is called but gets no answer can receive connections, but cannot open any.
-pub(super) const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
-
-/// The time from SUSPECT to DOWN if the member accepts connections and this node is congested. If the cause is this
-/// node's own link, the others can take it out of service in this time. It would otherwise go on without them.
-const CONGESTED_SUSPECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Membership {
     /// Returns the location of this node.
@@ -99,6 +92,12 @@ impl Membership {
             .map(|(location, since)| (location, *since))
     }
 
+    /// Returns the members that are out of reach and may be serving. A member that has withdrawn is known not to be.
+    pub(crate) fn silent(&self) -> impl Iterator<Item = &Location> {
+        let out_of_reach = self.out_of_reach.keys();
+        out_of_reach.filter(|location| !self.faults.contains_key(location))
+    }
+
     /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
     /// returns those that have left or are proven to have exited, until an operator declares them gone.
     pub fn expected(&self, counts_exited: bool) -> impl Iterator<Item = &Location> {
@@ -148,32 +147,34 @@ impl Membership {
         self.faults.contains_key(&self.me)
     }
 
-    /// Returns true if this node's failed calls say nothing about other members. That is the case while it
-    /// is out of service, and while other members reach it although none of its own calls is answered.
-    pub(super) fn is_unfit_to_judge(&self) -> bool {
-        // Calls to a single member may fail because of that member. If calls to several members fail, this node
-        // doubts its own connections at once.
-        let failing_since = if self.unanswered.len() > 1 {
-            self.unanswered.values().min().copied()
-        } else {
-            self.last_answer.as_ref().map(|(_, at)| *at + ONE_WAY_TIME)
-        };
-        // A contact without a digest is a legacy node's answer to this node, and not a call.
-        let calls = self
-            .contacts
-            .values()
-            .filter(|contact| contact.digest.is_some());
-        let mut recent_calls = calls.filter(|call| self.now.monotonic < call.at + ONE_WAY_TIME);
-        self.has_withdrawn()
-            || failing_since.is_some_and(|since| recent_calls.any(|call| call.at > since))
+    /// Returns the factor by which this node lengthens the timeouts by which it judges its peers.
+    pub(crate) fn patience(&self) -> u32 {
+        self.local_health.patience()
+    }
+
+    /// Returns true if this node seems so slow itself that it should make no calls to find out why others are slow.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.local_health.is_overloaded()
+    }
+
+    /// Returns true if members call this node, but none of its own calls is answered.
+    pub(crate) fn is_unheard(&self) -> bool {
+        self.local_health.is_unheard(self.now.monotonic)
+    }
+
+    /// Returns true if this node's failed calls say anything about other members.
+    pub(super) fn may_suspect(&self) -> bool {
+        !self.has_withdrawn() && !self.is_unheard()
     }
 
     /// Returns true if the `suspect`, whose timeout has expired, must not be declared DOWN yet.
     pub(super) fn must_postpone_removal(&self, suspect: &Location) -> bool {
-        let is_recent = |since: &Duration| self.now.monotonic < *since + CONGESTED_SUSPECT_TIMEOUT;
-        let is_excused = self.is_congested
+        // The overload may have been noticed only after the timeout was set.
+        let timeout = config::SUSPECT_TIMEOUT * config::MAX_PATIENCE;
+        let is_recent = |since: &Duration| self.now.monotonic < *since + timeout;
+        let is_excused = self.is_overloaded()
             && self.accepting.contains(suspect)
             && self.suspect_since.get(suspect).is_some_and(is_recent);
-        is_excused || self.is_unfit_to_judge()
+        is_excused || !self.may_suspect()
     }
 }

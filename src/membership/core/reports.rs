@@ -21,11 +21,10 @@ impl Membership {
         mem::take(&mut self.pending_events)
     }
 
-    /// Returns true if a member has left since the last call. A leaving member that was not on this
-    /// node's ring causes no event, but its process is still running, and the service may have to
-    /// answer it.
-    pub(crate) fn take_new_leaver(&mut self) -> bool {
-        mem::take(&mut self.has_new_leaver)
+    /// Returns true if a member has left or has withdrawn since the last call. That causes no event if the member
+    /// was not on this node's ring, but it changes what the service may assume about the member.
+    pub(crate) fn take_quiet_change(&mut self) -> bool {
+        mem::take(&mut self.has_quiet_change)
     }
 
     pub(super) fn push_event(&mut self, location: &Location, kind: EventKind) {

@@ -81,9 +81,12 @@ impl Membership {
         self.probe_at = self.now.monotonic + self.jitter(config::PROBE_INTERVAL / 2);
         self.probed_round_robin = !self.probed_round_robin;
         let peers = if self.probed_round_robin {
-            let next = next_of_round(&mut self.probe_round, &self.ring, &self.me, &mut self.rng);
+            // A member that is out of service may be this node's only contact, if its direct links are cut.
+            let running = self.ring.iter().chain(self.faults.keys());
+            let peers: BTreeSet<&Location> = running.filter(|peer| **peer != self.me).collect();
+            let next = next_of_round(&mut self.probe_round, &peers, &mut self.rng);
             // With only one other member, probing the successor is enough.
-            [next.filter(|_| self.ring.len() > 2), None]
+            [next.filter(|_| peers.len() > 1), None]
         } else {
             // Also probe the next member that is not a legacy node. Among many legacy nodes, the other
             // nodes would otherwise hear from each other too rarely, and a node considers itself
@@ -101,7 +104,7 @@ impl Membership {
         // isolated and stop serving. So it also calls the member that answered last.
         if let Some((peer, called_at)) = self.last_answer.clone()
             && self.now.monotonic > called_at + ANSWER_OVERDUE
-            && self.ring.contains(&peer)
+            && (self.ring.contains(&peer) || self.faults.contains_key(&peer))
         {
             self.exchange_with(&peer, Purpose::Probe);
         }
@@ -224,21 +227,19 @@ fn successor(
     others.find(|other| is_wanted(other)).cloned()
 }
 
-/// The next member of `ring` other than `me` in this round. Starts a new round after the last one.
+/// The next of the `peers` in this round. Starts a new round after the last one.
 ///
 /// Each round has all members in a shuffled order (SWIM: Das, Gupta and Motivala, 2002), so every
 /// member is probed within two rounds. Independent random choices would not guarantee that. A
 /// member that joins during a round is probed from the next one on.
 fn next_of_round(
     round: &mut Vec<Location>,
-    ring: &BTreeSet<Location>,
-    me: &Location,
+    peers: &BTreeSet<&Location>,
     rng: &mut Rng,
 ) -> Option<Location> {
-    let is_other = |location: &Location| location != me && ring.contains(location);
-    round.retain(is_other);
+    round.retain(|location| peers.contains(location));
     if round.is_empty() {
-        round.extend(ring.iter().filter(|member| is_other(member)).cloned());
+        round.extend(peers.iter().copied().cloned());
         rng.shuffle(round);
     }
     round.pop()
@@ -272,11 +273,11 @@ mod tests {
 
     #[test]
     fn each_round_has_every_other_member_once() {
-        let ring: BTreeSet<Location> = (1..=20).map(location).collect();
-        let me = location(7);
+        let others: Vec<Location> = (1..20).map(location).collect();
+        let peers = others.iter().collect();
         let (mut round, mut rng) = (Vec::new(), Rng::new(1));
         let mut members_in_round = || {
-            let next = |_| next_of_round(&mut round, &ring, &me, &mut rng);
+            let next = |_| next_of_round(&mut round, &peers, &mut rng);
             let members: BTreeSet<Location> = (1..20).filter_map(next).collect();
             members.len()
         };

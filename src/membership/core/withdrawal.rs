@@ -1,7 +1,7 @@
 //! Withdrawal: a running member declares itself DOWN because it is out of service, and later returns.
 //!
 //! The fault travels beside the DOWN record. It tells other nodes that the member wrote the record itself, and
-//! so has stopped serving and will not refute it.
+//! so has stopped serving and will not refute it. Unlike other DOWN members, it is still probed, and it can be a helper.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +50,7 @@ impl Membership {
         // The grace period gives a member time to refute, which this member is not going to do.
         self.end_grace(location);
         self.add_rumor(location);
+        self.has_quiet_change = true;
         true
     }
 

@@ -5,12 +5,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::timing::PROBE_TIMEOUT;
+
 /// A member is faulty only if it is this many times slower than the slowest of the peers that were probed
 /// with it. When all disks are slow, or the whole host is overloaded, nobody stands out.
 const SLOWDOWN: u32 = 4;
-
-/// How long each step of a probe may take. A probe that fails counts as having taken this long.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The slowness that never counts against a member, however fast its peers are.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +23,7 @@ impl Tolerance {
     const NOISE: Tolerance = Tolerance::of_millis(100, 25);
 
     /// A rebalance may saturate the link and the disk of a member while its peers are idle. Taking that member
-    /// out would only start another rebalance.
+    /// out would only start another rebalance. The delay is below [`PROBE_TIMEOUT`], so a failed probe always counts.
     const TRANSFER: Tolerance = Tolerance::of_millis(900, 900);
 
     const fn of_millis(delay: u64, sync_time: u64) -> Tolerance {

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::diagnosis::{Diagnosis, Fault, Sample, Summary, diagnose};
 use super::news::printable_fault;
-use super::panel::EXAMINATION_TIMEOUT;
+use super::timing::{EXAMINATION_TIMEOUT, PROBE_SPACING, PROBES, VOTE_TIME};
 use crate::location::Location;
 use crate::locator::HealthFinding;
 use crate::node::Node;
@@ -16,17 +15,8 @@ use crate::sys::{Condvar, Instant, Mutex, thread, wait_while};
 /// The number of peers with which a member is compared, besides the examiner itself.
 const BASELINE_SIZE: usize = 3;
 
-/// The probes of one examination start at these intervals. They do not wait for each other, so they sample
-/// a member that runs only now and then without bias.
-const PROBES: u32 = 5;
-const PROBE_SPACING: Duration = Duration::from_millis(400);
-
 /// The number of members that a node examines at the same time.
 const MAX_EXAMINATIONS: usize = 2;
-
-/// After voting to remove one member, an examiner votes to remove no other member for this long. That is enough
-/// for the verdict to be delivered and for the member's DOWN record to arrive.
-pub(super) const VOTE_TIME: Duration = Duration::from_secs(10);
 
 /// A node's state as an examiner.
 #[derive(Default)]
@@ -145,7 +135,8 @@ impl Node {
         // All examiners pick nearly the same peers. These then bear the same load of probes as the member,
         // which would otherwise look slower than they are on a narrow link.
         let mut peers = self.panel_for(member);
-        peers.retain(|peer| peer != member && peer != me);
+        let cut_links = self.cut_links();
+        peers.retain(|peer| peer != member && peer != me && !cut_links.contains(peer));
         peers.truncate(BASELINE_SIZE);
 
         let targets = [member, me].into_iter().chain(&peers);
@@ -185,13 +176,23 @@ impl Node {
         if self.is_on_probation(member) {
             return true;
         }
-        // If half of the members seem faulty, the cause is probably something that they share, such as the load.
-        let (others_in_service, out_of_service) = self.read(|membership| {
+        let (keeps_most, faults) = (
+            self.keeps_most_members_without(member),
+            self.members_out_of_service(),
+        );
+        let mut vote = self.shared.health.examiner.vote.lock();
+        // A vote has done its job once its member is out of service.
+        vote.cast.take_if(|(other, _)| faults.contains_key(other));
+        keeps_most && vote.cast_for(member)
+    }
+
+    /// Returns true if more than half of the members stay in service without `member`. If half of them seem faulty,
+    /// the cause is probably something that they share, such as the load.
+    pub(super) fn keeps_most_members_without(&self, member: &Location) -> bool {
+        self.read(|membership| {
             let others = membership.live().filter(|(other, _)| *other != member);
-            (others.count(), membership.faults().len() + 1)
-        });
-        out_of_service < others_in_service
-            && self.shared.health.examiner.vote.lock().cast_for(member)
+            others.count() > membership.faults().len() + 1
+        })
     }
 }
 

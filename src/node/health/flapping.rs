@@ -7,16 +7,9 @@
 
 use std::time::Duration;
 
+use super::timing::{FLAPPING_TIME, STABLE_TIME};
 use crate::node::Node;
 use crate::sys::Instant;
-
-/// A node is flapping if it loses contact within this time after regaining it. The cluster stalls for about
-/// three seconds after each loss, so with longer gaps it still works most of the time.
-const STABLE_TIME: Duration = Duration::from_secs(5);
-
-/// How long a node counts as flapping after it has regained contact. It tries to leave during this time, and
-/// does not vote on other nodes that report the same fault.
-const FLAPPING_TIME: Duration = Duration::from_secs(3);
 
 /// The pause between two requests to the examiners. The node may have declared them down while it was cut off,
 /// and needs a moment to add them again.

@@ -13,11 +13,22 @@
 //!    (`diagnosis`). It reports a fault only if the member is far slower than all of these peers. It also
 //!    says whether the cluster can spare the member (`examiner`).
 //! 4. If a majority of the examiners agrees in every round, the accuser sends the verdict to the member.
-//! 5. The member stops serving, and only then gossips that it is DOWN, with the fault as the reason (`news`).
+//! 5. The member checks that it can be spared, stops serving, and only then
+//!    gossips that it is DOWN, with the fault as the reason (`news`).
 //! 6. The member keeps having itself examined, and returns under a new generation once it has been healthy
 //!    for its **probation** (`probation`).
 //!
 //! A node that keeps losing contact reports that fault itself, and skips the probes of step 3 (`flapping`).
+//!
+//! # What a member that is out of service still is
+//!
+//! It holds no keys and serves no client. In every other respect it is a running member, as far as its fault allows:
+//!
+//! - It is **no side of a partition**, because the others know that it accepts no writes.
+//! - It is a **contact and a relay**: the others probe it, and it bridges the links that are cut between them.
+//! - It is a **voter**: with `--on-split stop`, it breaks the tie between an even number of members.
+//!
+//! It only never judges another member, because its own fault would make every peer look bad.
 //!
 //! # Why this is safe
 //!
@@ -42,10 +53,10 @@ mod panel;
 mod probation;
 mod probe;
 mod review;
+mod timing;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::Duration;
 
 use self::examiner::Examiner;
 use self::flapping::Reconnections;
@@ -55,10 +66,7 @@ pub use self::probe::Vitals;
 use self::review::Reviews;
 use super::Node;
 use crate::location::Location;
-use crate::sys::{Instant, Mutex};
-
-/// How long a node takes no part in health checks after it has found that it is overloaded itself.
-const OVERLOAD_PAUSE: Duration = Duration::from_secs(3);
+use crate::sys::Mutex;
 
 /// The state of a node's health checks. Each lock is held briefly, and never during a call.
 #[derive(Default)]
@@ -69,8 +77,6 @@ pub(super) struct Health {
     own: Mutex<OwnHealth>,
     /// When this node last regained contact with its peers.
     reconnections: Mutex<Reconnections>,
-    /// When this node last found that it is slow to answer its own probe.
-    overloaded_at: Mutex<Option<Instant>>,
     /// The reviews that this node runs as an accuser.
     reviews: Mutex<Reviews>,
     /// The examinations that this node runs for accusers, and its vote.
@@ -90,8 +96,6 @@ impl Node {
     /// Returns true if this node may accuse and examine others. A node that is faulty or overloaded itself is no
     /// judge, and its probes would add to the load that makes everybody look slow.
     fn is_fit_to_examine(&self) -> bool {
-        let overloaded_at = *self.shared.health.overloaded_at.lock();
-        let is_overloaded = overloaded_at.is_some_and(|at| at.elapsed() < OVERLOAD_PAUSE);
-        !self.is_out_of_service() && !is_overloaded && !self.is_congested()
+        !self.is_out_of_service() && !self.is_overloaded()
     }
 }

@@ -1,11 +1,9 @@
 //! The panel of examiners: who belongs to it, and how its findings are collected and counted.
 
-use std::time::Duration;
-
 use log::debug;
 
-use super::diagnosis::PROBE_TIMEOUT;
 use super::news::printable_fault;
+use super::timing::{EXAMINATION_TIMEOUT, PROBE_TIMEOUT};
 use crate::location::Location;
 use crate::locator::{HealthFinding, LocatorSyncClient, TLocatorSyncClient};
 use crate::node::Node;
@@ -14,9 +12,6 @@ use crate::rpc::dialer::Timeouts;
 
 /// The number of members that vote. It bounds the cost of a review in a cluster of any size.
 const PANEL_SIZE: usize = 7;
-
-/// The longest time that an examination takes, even if every step of its last probe nearly times out.
-pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The findings of the examiners in one round.
 #[derive(Debug, Default)]
@@ -56,6 +51,11 @@ impl Tally {
     /// does not vote, so this takes at least two other nodes.
     pub fn allows_removal(&self) -> bool {
         2 * self.can_spare > self.panel
+    }
+
+    /// Returns true if no examiner objects to a removal, but too many have abstained. Another round may decide.
+    pub fn lacks_votes(&self) -> bool {
+        !self.allows_removal() && self.healthy == 0 && self.can_spare == self.faults.len()
     }
 }
 

@@ -7,26 +7,13 @@ use log::{Level, warn};
 
 use super::news::printable_fault;
 use super::panel::Tally;
+use super::timing::{
+    EXAMINATION_PAUSE, FIRST_PROBATION, MAX_PROBATION, PROBATION_GROWTH, RELAPSE_TIME,
+    UNJUDGED_TIME, WARNING_TIME,
+};
+use crate::membership::Membership;
 use crate::node::Node;
 use crate::sys::{Instant, thread};
-
-/// How long a member must be healthy before it returns from its first fault.
-const FIRST_PROBATION: Duration = Duration::from_secs(4);
-
-/// Each relapse multiplies the probation by this factor, up to the limit. Some faults show only under load,
-/// and every return of such a member costs a stall and two rebalances.
-const PROBATION_GROWTH: u32 = 4;
-const MAX_PROBATION: Duration = Duration::from_secs(600);
-
-/// After this long in service, a new fault no longer counts as a relapse.
-const RELAPSE_TIME: Duration = Duration::from_secs(1_800);
-
-/// The pause between two examinations of a member that is out of service.
-const EXAMINATION_PAUSE: Duration = Duration::from_secs(1);
-
-/// How long a member that could not be spared reports its fault. While the fault lasts and hurts, new
-/// verdicts arrive well within this time.
-const WARNING_TIME: Duration = Duration::from_secs(12);
 
 /// A node's own fault and its history.
 #[derive(Default)]
@@ -76,21 +63,21 @@ enum Condition {
     Healthy,
     /// The cluster has lost other members, and is worse off without this one even if it is still faulty.
     Needed,
-    /// The member is still faulty, or nobody can tell.
-    Unfit,
+    Faulty,
+    /// No examiner has answered, or none could tell.
+    Unknown,
 }
 
 impl Condition {
     fn of(tally: &Tally) -> Condition {
-        // If the examiners are silent, the member stays out of service. It has missed writes, and must not
-        // serve its stale keys while the others may be running without it.
-        let has_findings = tally.healthy > 0 || !tally.faults.is_empty();
-        if has_findings && tally.can_spare == 0 {
+        if tally.healthy == 0 && tally.faults.is_empty() {
+            Condition::Unknown
+        } else if tally.can_spare == 0 {
             Condition::Needed
         } else if tally.healthy > tally.faults.len() {
             Condition::Healthy
         } else {
-            Condition::Unfit
+            Condition::Faulty
         }
     }
 }
@@ -102,8 +89,15 @@ impl Node {
         self.shared.health.own.lock().fault().cloned()
     }
 
+    /// Handles a verdict that an accuser has sent. `can_be_spared` is true if both the accuser and this node's service
+    /// say so. Does not block.
+    pub(crate) fn answer_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
+        let can_be_spared = can_be_spared && self.keeps_most_members_without(self.location());
+        self.accept_verdict(generation, fault, can_be_spared);
+    }
+
     /// Acts on the examiners' verdict about the process of this `generation`. Does not block.
-    pub(crate) fn accept_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
+    pub(super) fn accept_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
         // A verdict may have waited in a socket while this process hung, or may be meant for an earlier one.
         if generation != self.generation() || self.endpoint().shutdown().is_requested() {
             return;
@@ -174,23 +168,28 @@ impl Node {
     /// node shuts down first.
     fn wait_until_fit(&self, probation: Duration) -> Option<&'static str> {
         let (mut healthy_since, mut was_unfit) = (None, false);
-        let mut isolations = self.isolations();
+        let (mut isolations, mut judged_at) = (self.isolations(), Instant::now());
         while !self.endpoint().shutdown().wait_for(EXAMINATION_PAUSE) {
-            // No examiner is left to say that the cluster needs this node, and nobody else can take over.
-            let members = self.snapshot();
-            if members.live.is_empty() && !members.leaving.is_empty() {
-                return Some("all other members are leaving");
+            if self.snapshot().live.is_empty() {
+                return Some("no other member is in service");
             }
             let polled_at = Instant::now();
             let condition = Condition::of(&self.poll_examiners(self.location(), None));
+            if condition == Condition::Needed {
+                return Some("the cluster needs it");
+            }
+            // A node that cannot call its examiners, although they call it, needs nobody to tell it that it is faulty.
+            if condition != Condition::Unknown || self.read(Membership::is_unheard) {
+                judged_at = Instant::now();
+            } else if judged_at.elapsed() >= probation.max(UNJUDGED_TIME) {
+                return Some("no member has been able to examine it");
+            }
             // A node that hangs from time to time only asks for examinations while it runs, and may pass them all.
             let has_lost_contact = !self.has_contact() || self.isolations() != isolations;
             isolations = self.isolations();
             // A single bad result may be noise. If it restarted the probation, a long one would never end.
-            let is_unfit = condition == Condition::Unfit;
-            if condition == Condition::Needed {
-                return Some("the cluster needs it");
-            } else if has_lost_contact || (is_unfit && was_unfit) {
+            let is_unfit = condition != Condition::Healthy;
+            if has_lost_contact || (is_unfit && was_unfit) {
                 healthy_since = None;
             } else if !is_unfit && healthy_since.get_or_insert(polled_at).elapsed() >= probation {
                 return Some("it has passed its probation");

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::diagnosis::{Answer, PROBE_TIMEOUT, Sample};
+use super::diagnosis::{Answer, Sample};
+use super::timing::PROBE_TIMEOUT;
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::{HealthProbeReply, LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
@@ -31,7 +32,7 @@ impl Node {
     pub(super) fn probe_health(&self, member: &Location) -> Sample {
         let sample = self.take_sample(member);
         if member == self.location() && sample.is_delayed() {
-            *self.shared.health.overloaded_at.lock() = Some(Instant::now());
+            self.decide(|membership, _| membership.report_own_delay());
         }
         sample
     }

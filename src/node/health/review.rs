@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::diagnosis::{Diagnosis, PROBE_TIMEOUT, Summary, diagnose};
-use super::examiner::VOTE_TIME;
+use super::diagnosis::{Diagnosis, Summary, diagnose};
 use super::panel::Tally;
+use super::timing::{
+    EXAMINATIONS, MAX_REVIEW_PAUSE, PROBE_TIMEOUT, RETURN_TIMEOUT, REVIEW_PAUSE_PER_MEMBER,
+    SCREENING_PAUSE, VOTE_TIME,
+};
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::node::Node;
@@ -15,21 +18,6 @@ use crate::sys::{Instant, thread};
 
 /// The number of reviews that a node runs at the same time.
 const MAX_REVIEWS: usize = 4;
-
-/// The pause between two reviews of the same member by one node, for each member of the cluster. A larger
-/// cluster has more accusers, so it finds a fault just as fast, and its probes grow only with its size.
-const REVIEW_PAUSE_PER_MEMBER: Duration = Duration::from_millis(400);
-const MAX_REVIEW_PAUSE: Duration = Duration::from_secs(20);
-
-/// A fault must persist through this many examinations in a row, so that a brief stall removes nobody.
-const EXAMINATIONS: usize = 3;
-
-/// The pause between the two probes with which a review begins. The first probe makes the member sync its
-/// disk, and the second probe shows how that is going.
-const SCREENING_PAUSE: Duration = Duration::from_millis(200);
-
-/// How long a review waits for a member that has been declared down to come back.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The pause between two checks of the ring.
 const RETRY: Duration = Duration::from_millis(100);
@@ -144,7 +132,10 @@ impl Node {
         }
         let (mut tally, mut polled_at) = (Tally::default(), Instant::now());
         // The accuser of another member has already made one examination by itself.
-        for _ in usize::from(!is_own)..EXAMINATIONS {
+        for examination in usize::from(!is_own)..2 * EXAMINATIONS {
+            if examination >= EXAMINATIONS && !tally.lacks_votes() {
+                break;
+            }
             if !self.wait_for_return(member) {
                 return;
             }

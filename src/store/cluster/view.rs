@@ -221,9 +221,7 @@ impl View {
     /// Returns the members that are out of reach and may still be serving. A member that is out of service is
     /// known not to be.
     pub fn silent_members(&self) -> Vec<Location> {
-        let (mut silent, faults) = (self.out_of_reach(), self.node.members_out_of_service());
-        silent.retain(|member| !faults.contains_key(member));
-        silent
+        self.node.silent_members()
     }
 
     /// Returns the members that are running or may come back with their keys. A member that has exited can do so

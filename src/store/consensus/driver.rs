@@ -25,7 +25,7 @@ use super::wire::{from_report, to_report};
 use crate::diststore::{self as wire, StoreSyncClient, TStoreSyncClient};
 use crate::error::Error;
 use crate::location::Location;
-use crate::node::{Node, PATIENCE};
+use crate::node::Node;
 use crate::parallel::parallel_map;
 use crate::plural::counted;
 use crate::rpc::pool::Pool;
@@ -269,11 +269,7 @@ impl Consensus {
     fn tick(&self) -> Option<BTreeSet<Location>> {
         let view = self.host.local_view()?;
         self.state.lock().is_enabled = true;
-        let patience = if self.node.is_congested() {
-            PATIENCE
-        } else {
-            1
-        };
+        let patience = self.node.patience();
         let (targets, resting_targets) = self.step(|core, now| {
             core.set_patience(patience);
             core.tick(now, view, random_bits() as u64);
@@ -297,7 +293,7 @@ impl Consensus {
             drop(state);
             // A firewall may keep open connections working but reject the new ones that the store needs. The
             // member would then look reachable. So if it is suspected, test it with a new connection.
-            if self.node.is_doubted(to) && !self.node.is_congested() {
+            if self.node.is_doubted(to) && !self.node.is_overloaded() {
                 self.calls.close_all(to);
             }
             self.exchange(to);

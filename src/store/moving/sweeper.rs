@@ -109,7 +109,7 @@ impl Sweeper {
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
         // An unreachable or awaited member may return with an older value, which only the tombstone can
         // override. If the rebalance lags behind the membership, such a member may just have returned.
-        let may_return = self.view.node.out_of_reach_count() > 0
+        let may_return = !self.view.node.out_of_reach().is_empty()
             || routing.gap_members().next().is_some()
             || !self.view.knows_members();
         // The table calls `keep` under a stripe's lock. The removals are collected here and written to disk

@@ -111,7 +111,7 @@ impl PartitionGuard {
 
     /// Returns true if more than half of the members are out of reach.
     pub fn is_smaller_side(&self) -> bool {
-        self.view.node.out_of_reach_count() > self.view.node.ring().len()
+        self.view.node.silent_count() > self.view.node.ring().len()
     }
 
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list

@@ -58,7 +58,7 @@ impl HiddenKeys {
 
     /// Fails if so many members are out of reach that all replicas of a key could be among them.
     fn check_other_side(&self, routing: &Routing) -> Result<(), StoreError> {
-        let out_of_reach = self.view.node.out_of_reach_count();
+        let out_of_reach = self.view.node.silent_count();
         // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
         // has found no entry, the key really is missing.
         if routing.is_agreed() {

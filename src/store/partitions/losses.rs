@@ -60,7 +60,7 @@ impl PartitionLosses {
         let node = &view.node;
         // The routing is read last. An earlier snapshot could still be the settled placement of this side alone,
         // and the recording would then stop before the two sides have compared their keys.
-        let has_out_of_reach = node.out_of_reach_count() > 0;
+        let has_out_of_reach = node.silent_count() > 0;
         let knows_members = view.knows_members();
         let routing = view.routing();
         if has_out_of_reach && !routing.stops_on_split() {

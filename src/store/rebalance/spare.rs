@@ -14,14 +14,15 @@ impl Routing {
         member: &Location,
         is_running: impl Fn(&Location) -> bool,
     ) -> bool {
-        // Only the placement that routes reads is sure to have the keys. New replicas may still be copying.
-        let (Some(read), Some(replicas)) = (self.read_placement(), self.replicas()) else {
+        // With a single replica, a member that has just returned may hold keys that no placement shows.
+        let Some(replicas @ 2..) = self.replicas() else {
             return false;
         };
-        // A member that has just returned may hold keys that the placement does not show.
-        if replicas == 1 {
-            return false;
-        }
+        // Only the placement that routes reads is sure to have the keys. New replicas may still be copying. A node
+        // without such a placement knows only that nobody reads from it.
+        let Some(read) = self.read_placement() else {
+            return *member == self.me().location;
+        };
         let remains = |node: &NodeId| {
             node.location != *member && !self.is_gone(node) && is_running(&node.location)
         };
