@@ -673,6 +673,8 @@ struct Configuration {
     2: list<Seat> seats,
     /** Members that were removed since the store last settled. They may return with keys. */
     3: list<Seat> absent,
+    /** A node that is too faulty to be a member, but votes while the number of members is even. */
+    4: optional Seat tie_breaker,
 }
 
 /** A Paxos ballot, which orders the attempts to choose a configuration. */
@@ -732,6 +734,10 @@ struct Report {
     16: optional Relayed relayed,
     /** In a reply to the relay, true if the grant also applies to every member that the request covers. */
     17: optional bool grants_covered,
+    /** True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker. */
+    18: optional bool is_out_of_service,
+    /** True if the sender has keys of the store, in memory or in its data directory. */
+    19: optional bool holds_store,
 }
 
 /** The contents of the file `promises` in a data directory. */

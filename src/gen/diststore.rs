@@ -5477,6 +5477,8 @@ pub struct Configuration {
   pub seats: Option<Vec<Seat>>,
   /// Members that were removed since the store last settled. They may return with keys.
   pub absent: Option<Vec<Seat>>,
+  /// A node that is too faulty to be a member, but votes while the number of members is even.
+  pub tie_breaker: Option<Seat>,
 }
 
 impl Configuration {
@@ -5485,6 +5487,7 @@ impl Configuration {
       stamp: stamp.into(),
       seats: seats.into(),
       absent: absent.into(),
+      tie_breaker: None,
     }
   }
 }
@@ -5495,6 +5498,7 @@ impl TSerializable for Configuration {
     let mut f_1: Option<Stamp> = None;
     let mut f_2: Option<Vec<Seat>> = Some(Vec::new());
     let mut f_3: Option<Vec<Seat>> = Some(Vec::new());
+    let mut f_4: Option<Seat> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5526,6 +5530,10 @@ impl TSerializable for Configuration {
           i_prot.read_list_end()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = Seat::read_from_in_protocol(i_prot)?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -5537,6 +5545,7 @@ impl TSerializable for Configuration {
       stamp: f_1,
       seats: f_2,
       absent: f_3,
+      tie_breaker: f_4,
     };
     Ok(ret)
   }
@@ -5566,6 +5575,11 @@ impl TSerializable for Configuration {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.tie_breaker {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5577,6 +5591,7 @@ impl Default for Configuration {
       stamp: None,
       seats: Some(Vec::new()),
       absent: Some(Vec::new()),
+      tie_breaker: None,
     }
   }
 }
@@ -5901,6 +5916,10 @@ pub struct Report {
   pub relayed: Option<Relayed>,
   /// In a reply to the relay, true if the grant also applies to every member that the request covers.
   pub grants_covered: Option<bool>,
+  /// True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
+  pub is_out_of_service: Option<bool>,
+  /// True if the sender has keys of the store, in memory or in its data directory.
+  pub holds_store: Option<bool>,
 }
 
 impl Report {
@@ -5923,6 +5942,8 @@ impl Report {
       is_resting: None,
       relayed: None,
       grants_covered: None,
+      is_out_of_service: None,
+      holds_store: None,
     }
   }
 }
@@ -5947,6 +5968,8 @@ impl TSerializable for Report {
     let mut f_15: Option<bool> = None;
     let mut f_16: Option<Relayed> = None;
     let mut f_17: Option<bool> = None;
+    let mut f_18: Option<bool> = None;
+    let mut f_19: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -6052,6 +6075,14 @@ impl TSerializable for Report {
           let val = i_prot.read_bool()?;
           f_17 = Some(val);
         },
+        18 => {
+          let val = i_prot.read_bool()?;
+          f_18 = Some(val);
+        },
+        19 => {
+          let val = i_prot.read_bool()?;
+          f_19 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -6077,6 +6108,8 @@ impl TSerializable for Report {
       is_resting: f_15,
       relayed: f_16,
       grants_covered: f_17,
+      is_out_of_service: f_18,
+      holds_store: f_19,
     };
     Ok(ret)
   }
@@ -6188,6 +6221,16 @@ impl TSerializable for Report {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_out_of_service {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 18))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.holds_store {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 19))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -6213,6 +6256,8 @@ impl Default for Report {
       is_resting: Some(false),
       relayed: None,
       grants_covered: Some(false),
+      is_out_of_service: Some(false),
+      holds_store: Some(false),
     }
   }
 }

@@ -2080,7 +2080,7 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_examine"))
   }
   /// Tells the process of this `generation` that most of its examiners have found a fault in it. If
-  /// `can_be_spared` is true, the process takes itself out of service.
+  /// `can_be_spared` is true and the process agrees, it takes itself out of service.
   #[allow(unused_variables)]
   fn health_verdict(&mut self, generation: i64, fault: String, can_be_spared: bool) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_verdict"))
@@ -2530,7 +2530,7 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_examine"))
   }
   /// Tells the process of this `generation` that most of its examiners have found a fault in it. If
-  /// `can_be_spared` is true, the process takes itself out of service.
+  /// `can_be_spared` is true and the process agrees, it takes itself out of service.
   #[allow(unused_variables)]
   fn handle_health_verdict(&self, generation: i64, fault: String, can_be_spared: bool) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method health_verdict"))

@@ -136,7 +136,10 @@ fn report() -> Report {
     let member = |port: i16| Seat::new(i64::from(port), process(port), true, false);
     let configuration = |epoch| {
         let members = vec![member(9901), member(9902)];
-        Configuration::new(Stamp::new(1, epoch, 9901), members, vec![member(9903)])
+        Configuration {
+            tie_breaker: Some(member(9903)),
+            ..Configuration::new(Stamp::new(1, epoch, 9901), members, vec![member(9903)])
+        }
     };
     let ballot = || Ballot::new(2, 9901);
     Report {
@@ -157,6 +160,8 @@ fn report() -> Report {
         is_resting: Some(false),
         relayed: Some(Relayed::new(vec![9902], 100, 500)),
         grants_covered: Some(true),
+        is_out_of_service: Some(false),
+        holds_store: Some(true),
     }
 }
 

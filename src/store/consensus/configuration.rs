@@ -62,6 +62,16 @@ pub struct Configuration {
     /// The members that were removed since the store last finished a rebalance, and that may return. They may
     /// hold the only replicas of some keys.
     pub absent: Vec<VotingMember>,
+    /// A node that is too faulty to be a member, but votes while the number of members is even. It holds no keys, and
+    /// neither gives nor needs grants.
+    pub tie_breaker: Option<VotingMember>,
+}
+
+impl ConfigurationId {
+    /// Returns true if both configurations belong to the same era of the same founder.
+    pub(super) fn has_era_of(self, other: ConfigurationId) -> bool {
+        (self.era, self.founder) == (other.era, other.founder)
+    }
 }
 
 impl VotingMember {
@@ -97,9 +107,14 @@ impl Configuration {
         staying.map(|member| member.node.clone()).collect()
     }
 
-    /// Returns the members, followed by the absent members (removed members that may return).
+    /// Returns the nodes that vote on the next configuration, which are the members and the tie-breaker.
+    pub(super) fn voters(&self) -> impl Iterator<Item = &VotingMember> + Clone {
+        self.seats.iter().chain(&self.tie_breaker)
+    }
+
+    /// Returns the voters, followed by the absent members (removed members that may return).
     pub(super) fn known(&self) -> impl Iterator<Item = &VotingMember> {
-        self.seats.iter().chain(&self.absent)
+        self.voters().chain(&self.absent)
     }
 
     /// Returns true if `voters` are enough to choose the next configuration, as judged by the member `me`.
@@ -109,10 +124,9 @@ impl Configuration {
     /// half are a quorum only if an operator has declared all other members gone.
     pub fn is_quorum(&self, me: Voter, voters: &[Voter], exit_statuses: &ExitStatuses) -> bool {
         let mut missing = self
-            .seats
-            .iter()
+            .voters()
             .filter(|member| !voters.contains(&member.voter));
-        let (missing_count, total) = (missing.clone().count(), self.seats.len());
+        let (missing_count, total) = (missing.clone().count(), self.voters().count());
         if 2 * missing_count < total {
             return true;
         }

@@ -3,8 +3,9 @@
 //! The core does no I/O. Time and randomness are passed in as arguments, and all times are milliseconds on
 //! this node's clock. This file has the state and the outputs. `inputs` handles ticks and messages,
 //! and `epoch` chooses the next configuration. `hubs` saves calls during a decision, and `relay` saves calls while
-//! there is nothing to decide.
+//! there is nothing to decide. `confirmation` recognizes a saved configuration that is no longer in force.
 
+mod confirmation;
 mod epoch;
 mod hubs;
 mod inputs;
@@ -16,7 +17,7 @@ use self::relay::Rest;
 use super::configuration::{Configuration, ExitStatus, ExitStatuses, Voter, VotingMember};
 use super::leases::Leases;
 use super::paxos::{Ballot, PaxosState};
-use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS};
+use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS, TIE_BREAKER_SILENCE_MS};
 use super::report::Report;
 use super::state::{LeaseStatus, LocalView, Promises};
 use crate::location::Location;
@@ -52,6 +53,8 @@ pub struct Core {
     /// While a decision is due, the highest known ballot and when this node began waiting for it to finish.
     waiting: Option<(Ballot, u64)>,
     has_said_goodbye: bool,
+    /// True once this process has been in contact with a quorum, or has served without consensus.
+    is_confirmed: bool,
     /// How long a member must be silent before this node wants it removed.
     tolerated_silence: u64,
 }
@@ -89,6 +92,7 @@ impl Core {
             refuses_at: None,
             waiting: None,
             has_said_goodbye: false,
+            is_confirmed: false,
             tolerated_silence: SILENCE_MS,
         }
     }
@@ -117,6 +121,11 @@ impl Core {
             .all(|member| self.peers.report_of(member.voter).is_some())
     }
 
+    /// Returns the id under which this node votes.
+    pub(super) fn voter(&self) -> Voter {
+        self.me.voter
+    }
+
     /// Returns the state that must be on disk before this node sends a report or uses its lease.
     pub fn promises(&self) -> Promises {
         Promises {
@@ -137,21 +146,25 @@ impl Core {
             .refuses_at
             .is_some_and(|at| now >= at.max(self.lease_until));
         let awaited = if has_stopped {
-            self.unreachable_members(now, CONTACT_MS)
+            let voters = self.configuration.voters();
+            voters
+                .filter(|member| !self.reaches(now, member, CONTACT_MS))
                 .map(|member| member.node.location.clone())
                 .collect()
         } else {
             Vec::new()
         };
+        let mut key_holders = self
+            .configuration
+            .seats
+            .iter()
+            .chain(&self.configuration.absent);
         Some(LeaseStatus {
             me: self.me.node.clone(),
             configuration: self.configuration.clone(),
             lease_until: self.lease_until,
             awaited,
-            is_needed: self
-                .configuration
-                .known()
-                .any(|member| member.voter == self.me.voter),
+            is_needed: key_holders.any(|member| member.voter == self.me.voter),
             is_steady: self.is_steady(now),
         })
     }
@@ -204,6 +217,8 @@ impl Core {
             is_resting: self.rest.is_resting,
             relayed: None,
             grants_covered: false,
+            is_out_of_service: Some(self.view.is_out_of_service),
+            holds_store: self.view.holds_store,
         }
     }
 
@@ -216,24 +231,29 @@ impl Core {
         if !can_judge {
             return Vec::new();
         }
-        self.unreachable_members(now, self.tolerated_silence)
-            .map(|member| member.voter)
-            .collect()
+        let members = self.configuration.seats.iter();
+        let silent = members.filter(|member| !self.reaches(now, member, self.tolerated_silence));
+        let tie_breaker = self.configuration.tie_breaker.as_ref();
+        let lost = tie_breaker.filter(|it| !self.reaches(now, it, TIE_BREAKER_SILENCE_MS));
+        silent.chain(lost).map(|member| member.voter).collect()
     }
 
     /// Returns true if `member` is this node, or was in contact with it in the last `within` milliseconds.
     fn reaches(&self, now: u64, member: &VotingMember, within: u64) -> bool {
-        member.voter == self.me.voter || self.peers.has_contact(now, member.voter, within)
-    }
-
-    /// Returns the members with which this node has had no contact in the last `within` milliseconds.
-    fn unreachable_members(&self, now: u64, within: u64) -> impl Iterator<Item = &VotingMember> {
-        let members = self.configuration.seats.iter();
-        members.filter(move |member| !self.reaches(now, member, within))
+        let voter = member.voter;
+        let is_out_of_service = self
+            .peers
+            .report_of(voter)
+            .is_some_and(|it| !it.is_in_service());
+        // Calls in one direction are enough to carry the votes of a node that holds no keys.
+        if is_out_of_service || self.configuration.tie_breaker.as_ref() == Some(member) {
+            return voter == self.me.voter || self.peers.has_heard(now, voter, within);
+        }
+        voter == self.me.voter || self.peers.has_contact(now, voter, within)
     }
 
     /// Returns true if this node's vote may be counted. The node must have accepted a next configuration, and
-    /// each member that this configuration removes must have exited or hold no valid grant from this node.
+    /// each member that this configuration removes must have stopped serving or hold no valid grant from this node.
     fn vote_counts(&self, now: u64) -> bool {
         let Some((_, next)) = &self.paxos.accepted else {
             return false;
@@ -251,9 +271,13 @@ impl Core {
                 self.exit_statuses.get(&member.node),
                 Some(ExitStatus::Ended | ExitStatus::Lost)
             );
+            // A node that goes out of service gives up its lease, and the generation to which the lease belonged.
+            let has_withdrawn = self.peers.report_of(member.voter).is_some_and(|report| {
+                !report.is_in_service() && report.sender.node.generation > member.node.generation
+            });
             // Any other member may be serving on our grant. If the vote counted before that grant expires,
             // the member could answer reads with values that the new configuration has overwritten.
-            stays || has_exited || !self.leases.is_bound_to(now, member.voter)
+            stays || has_exited || has_withdrawn || !self.leases.is_bound_to(now, member.voter)
         })
     }
 }

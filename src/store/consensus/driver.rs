@@ -153,6 +153,10 @@ impl Consensus {
     pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, Refusal> {
         let network = self.node.network();
         let request = from_report(request, &network)?;
+        // An older release takes every node that answers for a member in service, and would never remove this one.
+        if request.is_out_of_service.is_none() && self.node.is_out_of_service() {
+            return Err("this node is out of service".into());
+        }
         let reply = self
             .step(|core, now| core.on_request(now, &request, random_bits() as u64))
             .ok_or("consensus is not running on this node")?;
@@ -270,11 +274,22 @@ impl Consensus {
         let view = self.host.local_view()?;
         self.state.lock().is_enabled = true;
         let patience = self.node.patience();
-        let (targets, resting_targets) = self.step(|core, now| {
+        let (targets, resting_targets, has_new_voter) = self.step(|core, now| {
+            let voter = core.voter();
             core.set_patience(patience);
             core.tick(now, view, random_bits() as u64);
-            (core.targets(), core.resting_targets())
+            (
+                core.targets(),
+                core.resting_targets(),
+                core.voter() != voter,
+            )
         })?;
+        if has_new_voter {
+            warn!(
+                "dropping the saved votes of this node, because its cluster has continued without them; \
+                 this node joins as a new member"
+            );
+        }
         let mut state = self.state.lock();
         if state.resting_targets != resting_targets {
             state.resting_targets = resting_targets;
@@ -359,8 +374,7 @@ impl Consensus {
         let mut guard = self.state.lock();
         // The clock is read under the lock, so the core never sees time go backwards.
         let (state, now) = (&mut *guard, self.agreement.now());
-        // A node that is out of service falls silent, so that the other members agree to remove it.
-        if !state.is_enabled || self.node.is_out_of_service() {
+        if !state.is_enabled {
             return None;
         }
         let core = state.core.as_mut()?;

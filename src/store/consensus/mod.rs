@@ -18,6 +18,7 @@
 //! | grant | One member's promise not to help remove another member for the next [`LEASE_MS`]. |
 //! | lease | The right to serve requests. A node has it while it holds grants from a majority. |
 //! | relay | The member that passes grants between the others in a larger cluster (see `core/relay.rs`). |
+//! | tie-breaker | A node that is too faulty to be a member, but votes while the number of members is even. |
 //! | absent member | A removed member that may return, and may hold the only replicas of some keys. |
 //! | dormant | Consensus is not in use, and the store takes its members from gossip. |
 //!
@@ -72,6 +73,9 @@
 //! A configuration can therefore take effect as soon as a node learns it, and members that stay keep their
 //! leases while others join or leave. The rates of the clocks must differ by less than 10%. The clocks do
 //! not have to show the same time.
+//!
+//! A tie-breaker gives no grants. A quorum that includes it still has half of the members, and so shares a member with
+//! every majority of the members.
 //!
 //! # Identities
 //!

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::configuration::{Configuration, ConfigurationId, MAX_VOTING_MEMBERS, Voter};
+use super::configuration::{Configuration, MAX_VOTING_MEMBERS, Voter};
 use super::report::Report;
 
 /// Two nodes are *in contact* if calls in both directions have succeeded within this time.
@@ -11,6 +11,10 @@ pub(super) const CONTACT_MS: u64 = 1_500;
 /// A member may be removed after this long without contact. All grants to the member (promises not to remove
 /// it) have normally expired by then, so the votes to remove it count immediately.
 pub(super) const SILENCE_MS: u64 = 2_500;
+
+/// A tie-breaker is replaced after this long without contact. It is faulty and often silent, and the members need
+/// its vote only if half of them fail. But while it counts, half of them cannot continue after the other half has exited.
+pub(super) const TIE_BREAKER_SILENCE_MS: u64 = 30_000;
 
 /// How a report reached this node.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +34,12 @@ struct Peer {
     replied_at: Option<u64>,
     /// When the relay last had contact with the peer on behalf of this node.
     relayed_at: Option<u64>,
+}
+
+impl Peer {
+    fn heard_at(&self) -> Option<u64> {
+        self.called_at.max(self.replied_at).max(self.relayed_at)
+    }
 }
 
 /// The latest report of each voter. Times are milliseconds on this node's clock.
@@ -86,9 +96,10 @@ impl PeerReports {
 
     /// Returns the latest report of `voter`, if this node or the relay heard from it in the last `SILENCE_MS`.
     pub fn recent_report_of(&self, now: u64, voter: Voter) -> Option<&Report> {
-        let peer = self.0.get(&voter)?;
-        let heard_at = peer.called_at.max(peer.replied_at).max(peer.relayed_at)?;
-        (now < heard_at + SILENCE_MS).then_some(&peer.report)
+        if !self.has_heard(now, voter, SILENCE_MS) {
+            return None;
+        }
+        self.report_of(voter)
     }
 
     pub fn reports(&self) -> impl Iterator<Item = &Report> {
@@ -108,12 +119,16 @@ impl PeerReports {
         self.contact_at(voter).is_some_and(|at| now < at + within)
     }
 
-    /// Returns the reports of the nodes that are in contact, have the configuration `id`, and are not
-    /// exiting.
-    pub fn current(&self, now: u64, id: ConfigurationId) -> impl Iterator<Item = &Report> {
+    /// Returns true if a call to or from `voter` has succeeded in the last `within` milliseconds.
+    pub fn has_heard(&self, now: u64, voter: Voter, within: u64) -> bool {
+        let heard_at = self.0.get(&voter).and_then(Peer::heard_at);
+        heard_at.is_some_and(|at| now < at + within)
+    }
+
+    /// Returns the reports that have arrived in the last `CONTACT_MS`, apart from those of exiting nodes.
+    pub fn fresh(&self, now: u64) -> impl Iterator<Item = &Report> {
         self.reports().filter(move |report| {
-            let has_contact = self.has_contact(now, report.sender.voter, CONTACT_MS);
-            has_contact && report.stamp == id && !report.is_goodbye
+            self.has_heard(now, report.sender.voter, CONTACT_MS) && !report.is_goodbye
         })
     }
 }

@@ -16,9 +16,12 @@ pub(super) struct Plan<'a> {
     pub current: &'a Configuration,
     /// This node's own report.
     pub own: &'a Report,
-    /// This node's own report, and the reports of all nodes that are in contact with it and have the same
-    /// configuration.
+    /// This node's own report, and the reports of all nodes in service that are in contact with it and have the
+    /// same configuration.
     pub reports: Vec<&'a Report>,
+    /// The same for the nodes that can vote but cannot hold keys, because they are out of service or because calls
+    /// succeed in only one direction.
+    pub impaired: Vec<&'a Report>,
     /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
     /// The nodes that hold the keys. It is set only while this node's store is settled and serves clients.
@@ -58,7 +61,7 @@ impl Plan<'_> {
                 founder: me.voter,
             },
             seats: members,
-            absent: Vec::new(),
+            ..Configuration::default()
         })
     }
 
@@ -86,7 +89,11 @@ impl Plan<'_> {
             members.clone_from(&current.seats);
         }
         let absent = self.absent(&members);
-        if members == current.seats && absent == current.absent {
+        let tie_breaker = self.tie_breaker(&members);
+        if members == current.seats
+            && absent == current.absent
+            && tie_breaker == current.tie_breaker
+        {
             if !self.has_older_nodes {
                 return None;
             }
@@ -98,7 +105,46 @@ impl Plan<'_> {
             stamp: self.next_id(),
             seats: members,
             absent,
+            tie_breaker,
         })
+    }
+
+    /// Returns the tie-breaker for a configuration with these `members`.
+    ///
+    /// An even number of members needs as many votes as one member more would. One more voter therefore costs nothing,
+    /// and lets the cluster survive one more failure.
+    fn tie_breaker(&self, members: &[VotingMember]) -> Option<VotingMember> {
+        let is_older = |report: &&Report| report.is_out_of_service.is_none();
+        if members.len() % 2 == 1 || self.has_older_nodes || self.reports.iter().any(is_older) {
+            return None;
+        }
+        let is_free = |node: &&VotingMember| {
+            members.iter().all(|member| member.voter != node.voter)
+                && self.exit_status(node).is_none()
+        };
+        // A joiner also seems impaired for a moment, between its first call and the first call to it.
+        let is_candidate = |report: &&&Report| {
+            let is_voter = self
+                .current
+                .voters()
+                .any(|it| it.voter == report.sender.voter);
+            !is_older(report) && (is_voter || !report.is_in_service())
+        };
+        let senders = self
+            .impaired
+            .iter()
+            .filter(is_candidate)
+            .map(|report| &report.sender);
+        let mut candidates = senders.filter(is_free);
+        let present = self.current.tie_breaker.as_ref().filter(is_free);
+        match present {
+            Some(present) if !self.is_unheard_by_quorum(present) => {
+                // Its latest report names the process whose exit can be proven.
+                let reported = candidates.find(|candidate| candidate.voter == present.voter);
+                Some(reported.unwrap_or(present).clone())
+            }
+            _ => candidates.next().cloned(),
+        }
     }
 
     fn exit_status(&self, member: &VotingMember) -> Option<ExitStatus> {
@@ -107,8 +153,17 @@ impl Plan<'_> {
 
     /// Returns the entry for `member` in the next configuration, or `None` if the member is to be removed.
     fn carry_over(&self, member: &VotingMember) -> Option<VotingMember> {
-        let mut senders = self.reports.iter().map(|report| &report.sender);
-        let reported = senders.find(|sender| sender.voter == member.voter);
+        let is_own = |report: &&Report| report.sender.voter == member.voter;
+        let has_withdrawn = |report: &&Report| is_own(report) && !report.is_in_service();
+        if self.impaired.iter().any(has_withdrawn) {
+            return None;
+        }
+        let reported = self
+            .reports
+            .iter()
+            .copied()
+            .find(is_own)
+            .map(|report| &report.sender);
         // A member that has restarted from its data directory stays, under its new `NodeId`.
         if let Some(restarted) = reported
             && restarted.node.generation > member.node.generation
@@ -143,12 +198,15 @@ impl Plan<'_> {
     /// Returns true if a quorum reports that it has lost contact with `member`. A single report is not
     /// enough, because one broken link would then remove a healthy member.
     fn is_unheard_by_quorum(&self, member: &VotingMember) -> bool {
-        let accusers: Vec<Voter> = self
+        let mut accusers: Vec<Voter> = self
             .reports
             .iter()
             .filter(|report| report.unheard.contains(&member.voter))
             .map(|report| report.sender.voter)
             .collect();
+        // The tie-breaker is too faulty to judge, so it sides with whoever asks. If both halves of
+        // the members ask, Paxos chooses one of them.
+        accusers.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
         self.current
             .is_quorum(self.own.sender.voter, &accusers, &self.own.fates)
     }
@@ -197,14 +255,14 @@ impl Plan<'_> {
 
     /// Returns the id of the next configuration.
     fn next_id(&self) -> ConfigurationId {
-        let (id, members) = (self.current.stamp, &self.current.seats);
-        let declared = members
-            .iter()
+        let (id, voters) = (self.current.stamp, self.current.voters());
+        let declared = voters
+            .clone()
             .filter(|member| self.exit_status(member) == Some(ExitStatus::Declared));
         let epoch = id.epoch + 1;
         // A majority that was declared gone may have chosen other configurations that this node has not
         // seen. A new era ranks above all of them, so the operator's decision wins if those members return.
-        if 2 * declared.count() > members.len() {
+        if 2 * declared.count() > voters.count() {
             ConfigurationId {
                 era: id.era + 1,
                 epoch,

@@ -39,6 +39,16 @@ pub struct Report {
     pub relayed: Option<Relayed>,
     /// True in a reply to the relay if the grant also applies to every member that the request covers.
     pub grants_covered: bool,
+    /// True if the sender is out of service, so that it only votes. `None` if its release knows no tie-breaker.
+    pub is_out_of_service: Option<bool>,
+    /// True if the sender has keys of the store, in memory or in its data directory.
+    pub holds_store: bool,
+}
+
+impl Report {
+    pub(super) fn is_in_service(&self) -> bool {
+        self.is_out_of_service != Some(true)
+    }
 }
 
 /// What the relay adds to its reports.

@@ -23,6 +23,10 @@ pub struct LocalView {
     pub serving: Option<BTreeSet<NodeId>>,
     /// True if the store has finished rebalancing to the current placement.
     pub is_settled: bool,
+    /// True while this node is out of service.
+    pub is_out_of_service: bool,
+    /// True if this node has keys of the store, in memory or in its data directory.
+    pub holds_store: bool,
 }
 
 /// The state that a node with a data directory must save before it sends a report or uses its lease.

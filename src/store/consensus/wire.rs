@@ -71,11 +71,12 @@ fn from_configuration_id(id: Option<wire::Stamp>) -> Decoded<ConfigurationId> {
 
 fn to_configuration(configuration: &Configuration) -> wire::Configuration {
     let encode = |members: &[VotingMember]| members.iter().map(to_member).collect::<Vec<_>>();
-    wire::Configuration::new(
-        to_configuration_id(configuration.stamp),
-        encode(&configuration.seats),
-        encode(&configuration.absent),
-    )
+    wire::Configuration {
+        stamp: Some(to_configuration_id(configuration.stamp)),
+        seats: Some(encode(&configuration.seats)),
+        absent: Some(encode(&configuration.absent)),
+        tie_breaker: configuration.tie_breaker.as_ref().map(to_member),
+    }
 }
 
 fn from_configuration(configuration: wire::Configuration) -> Decoded<Configuration> {
@@ -83,6 +84,7 @@ fn from_configuration(configuration: wire::Configuration) -> Decoded<Configurati
         stamp: from_configuration_id(configuration.stamp)?,
         seats: list(configuration.seats, from_member)?,
         absent: list(configuration.absent, from_member)?,
+        tie_breaker: configuration.tie_breaker.map(from_member).transpose()?,
     })
 }
 
@@ -164,6 +166,8 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         is_resting: Some(report.is_resting),
         relayed: report.relayed.as_ref().map(to_relayed),
         grants_covered: Some(report.grants_covered),
+        is_out_of_service: report.is_out_of_service,
+        holds_store: Some(report.holds_store),
     }
 }
 
@@ -197,6 +201,8 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         is_resting: report.is_resting.unwrap_or(false),
         relayed: report.relayed.map(from_relayed).transpose()?,
         grants_covered: report.grants_covered.unwrap_or(false),
+        is_out_of_service: report.is_out_of_service,
+        holds_store: report.holds_store.unwrap_or(false),
     })
 }
 

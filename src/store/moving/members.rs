@@ -112,8 +112,7 @@ impl Host for Members {
         if !routing.stops_on_split() {
             return None;
         }
-        let may_act = self.view.is_current(&routing);
-        Some(local_view(&self.view.node, &routing, may_act))
+        Some(local_view(&self.view, &routing))
     }
 
     fn on_change(&self) {
@@ -168,9 +167,9 @@ fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
     (Authority::Consensus { is_member, absent }, members)
 }
 
-/// Summarizes the state of gossip and of the store for the consensus module. `may_act` says whether this node
-/// is currently allowed to act on the `routing` snapshot.
-fn local_view(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
+/// Summarizes the state of gossip and of the store for the consensus module.
+fn local_view(view: &View, routing: &Routing) -> LocalView {
+    let (node, may_act) = (&view.node, view.is_current(routing));
     let snapshot = node.snapshot();
     let placement = || routing.current().members().cloned().collect();
     LocalView {
@@ -184,6 +183,8 @@ fn local_view(node: &Node, routing: &Routing, may_act: bool) -> LocalView {
         ended: node.ended(),
         serving: (may_act && routing.is_serving()).then(placement),
         is_settled: routing.is_settled(),
+        is_out_of_service: node.is_out_of_service(),
+        holds_store: view.rebalance().holds_store(),
     }
 }
 

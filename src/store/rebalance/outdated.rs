@@ -25,7 +25,7 @@ impl Rebalance {
     }
 
     /// Returns true if this node has keys, and does not know of any writes that it has missed.
-    pub(super) fn holds_store(&self) -> bool {
+    pub fn holds_store(&self) -> bool {
         let saved = self.storage.as_ref().map(|storage| &storage.saved);
         let has_directory =
             saved.is_some_and(|saved| saved.placement.is_some() || !saved.processes.is_empty());

@@ -2,9 +2,10 @@
 
 use super::Core;
 use super::relay::Rest;
-use crate::store::consensus::configuration::{Configuration, Voter, VotingMember};
+use crate::store::consensus::configuration::{Configuration, ExitStatus, Voter, VotingMember};
 use crate::store::consensus::leases::Leases;
 use crate::store::consensus::paxos::PaxosState;
+use crate::store::consensus::peer_reports::CONTACT_MS;
 use crate::store::consensus::plan::Plan;
 use crate::store::consensus::report::Report;
 
@@ -89,9 +90,9 @@ impl Core {
 
     /// Makes all the progress that is possible now: works on the next decision, and renews the lease.
     pub(super) fn advance(&mut self, now: u64, random: u64) {
-        // Once this node has announced its exit, the others may remove it without waiting for its lease to
-        // expire. So it must never obtain a lease again.
-        if self.has_said_goodbye {
+        // Once this node has announced its exit or is out of service, the others may remove it without waiting
+        // for its lease to expire. So it must not obtain a lease.
+        if self.has_said_goodbye || self.view.is_out_of_service {
             return;
         }
         if let Some(next) = self.decide(now, random) {
@@ -117,9 +118,12 @@ impl Core {
         let voters = plan.reports.iter().map(|report| report.sender.voter);
         let mut smaller_voters = voters.filter(|voter| *voter < me);
         if current.seat(me).is_none() {
-            // Only members vote. But if an operator has declared all of them gone, nobody is left to vote,
-            // so the remaining node with the smallest voter id decides alone.
-            let are_all_gone = current.is_quorum(me, &[], &self.exit_statuses);
+            // Only members propose. But if an operator has declared all of them gone, nobody is left to do so,
+            // and the remaining node with the smallest voter id decides alone.
+            let is_declared = |member: &VotingMember| {
+                self.exit_statuses.get(&member.node) == Some(&ExitStatus::Declared)
+            };
+            let are_all_gone = current.seats.iter().all(is_declared);
             if are_all_gone && smaller_voters.next().is_none() {
                 return plan.next();
             }
@@ -148,11 +152,17 @@ impl Core {
         } else {
             None
         };
-        let peer_reports = self.peers.current(now, self.configuration.stamp);
+        let fresh = self.peers.fresh(now);
+        let current = fresh.filter(|report| report.stamp == self.configuration.stamp);
+        let (mut reports, impaired): (Vec<&Report>, _) = current.partition(|report| {
+            report.is_in_service() && self.peers.has_contact(now, report.sender.voter, CONTACT_MS)
+        });
+        reports.push(own_report);
         Plan {
             current: &self.configuration,
             own: own_report,
-            reports: peer_reports.chain([own_report]).collect(),
+            reports,
+            impaired,
             ring: &self.view.ring,
             settled,
             has_older_nodes: !self.older_nodes.is_empty(),

@@ -7,6 +7,7 @@ use crate::location::Location;
 use crate::store::consensus::configuration::{
     Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
 };
+use crate::store::consensus::leases::Leases;
 use crate::store::consensus::peer_reports::{CONTACT_MS, Direction, SILENCE_MS};
 use crate::store::consensus::report::Report;
 use crate::store::consensus::state::LocalView;
@@ -23,10 +24,14 @@ impl Core {
     /// call this many times a second.
     pub fn tick(&mut self, now: u64, view: LocalView, random: u64) {
         self.me.is_leaving |= view.is_leaving;
+        if view.is_out_of_service && !self.view.is_out_of_service {
+            self.withdraw(now);
+        }
         if self.configuration.is_dormant() {
             self.me.node.generation = view.generation;
             if let Some(placement) = &view.serving {
                 self.served.clone_from(placement);
+                self.is_confirmed = true;
             }
         }
         self.note_proven_exits(&view);
@@ -35,7 +40,20 @@ impl Core {
         self.peers.prune(now, &self.configuration);
         self.view = view;
         self.note_contact(now);
+        if self.is_forgotten(now) {
+            self.learn(now, Configuration::default());
+            self.me.voter = random;
+        }
         self.advance(now, random);
+    }
+
+    /// Gives up the lease because this node has gone out of service. It will miss writes, so it takes a new generation,
+    /// as it would after a restart.
+    fn withdraw(&mut self, now: u64) {
+        self.me.node.generation = self.me.node.generation.saturating_add(1);
+        self.lease_until = 0;
+        self.leases = Leases::new(now);
+        self.rest.is_resting = false;
     }
 
     /// Makes this node tolerate `factor` times the usual silence of a member.
@@ -50,7 +68,7 @@ impl Core {
             self.merge_report(now, request, Direction::Request);
         }
         self.advance(now, random);
-        let is_behind = request.stamp < self.configuration.stamp;
+        let is_behind = self.must_send_configuration(request.stamp);
         let grants = self.grant(now, &request.sender);
         let relayed = if grants {
             self.relay_to(now, request.sender.voter)
@@ -155,8 +173,7 @@ impl Core {
     fn note_contact(&mut self, now: u64) {
         let reached: Vec<Voter> = self
             .configuration
-            .seats
-            .iter()
+            .voters()
             .filter(|member| self.reaches(now, member, CONTACT_MS))
             .map(|member| member.voter)
             .collect();
@@ -166,6 +183,7 @@ impl Core {
         {
             self.had_quorum_at = now;
             self.refuses_at = None;
+            self.is_confirmed |= !self.configuration.is_dormant();
             return;
         }
         self.lacked_quorum_at = now;
@@ -220,8 +238,12 @@ impl Core {
                 record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
-        // Only members take part in Paxos, so a node that is still joining ignores the sender's vote.
-        if self.configuration.seat(self.me.voter).is_some() {
+        // A node that is still joining takes no part in Paxos, and ignores the sender's vote.
+        if self
+            .configuration
+            .voters()
+            .any(|member| member.voter == self.me.voter)
+        {
             self.paxos.follow(&report.synod);
         }
     }
@@ -241,14 +263,14 @@ impl Core {
     /// Returns the report to send to the node at `to`.
     pub fn request(&self, now: u64, to: &Location) -> Report {
         // Include the configuration unless the receiver is known to have it. If several voters have reported
-        // from that address, assume the oldest of their configurations. If none has, include it too.
+        // from that address, assume the oldest of their configurations. If none has, assume that it has none.
         let oldest_id = self
             .peers
             .reports()
             .filter(|report| report.sender.node.location == *to)
             .map(|report| report.stamp)
             .min();
-        let is_behind = oldest_id < Some(self.configuration.stamp);
+        let is_behind = self.must_send_configuration(oldest_id.unwrap_or_default());
         Report {
             configuration: is_behind.then(|| self.configuration.clone()),
             relayed: self.coverage(now),

@@ -1328,6 +1328,7 @@ class Configuration(TBase):
      - stamp
      - seats
      - absent: Members that were removed since the store last settled. They may return with keys.
+     - tie_breaker: A node that is too faulty to be a member, but votes while the number of members is even.
 
     """
 
@@ -1335,13 +1336,15 @@ class Configuration(TBase):
         'stamp',
         'seats',
         'absent',
+        'tie_breaker',
     )
 
 
-    def __init__(self, stamp=None, seats=None, absent=None,):
+    def __init__(self, stamp=None, seats=None, absent=None, tie_breaker=None,):
         self.stamp = stamp
         self.seats = seats
         self.absent = absent
+        self.tie_breaker = tie_breaker
 
 
 class Ballot(TBase):
@@ -1435,6 +1438,8 @@ class Report(TBase):
      - is_resting: True if the sender relies on the relay, and needs no regular calls from other resting members.
      - relayed: Set if the sender is the relay.
      - grants_covered: In a reply to the relay, true if the grant also applies to every member that the request covers.
+     - is_out_of_service: True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
+     - holds_store: True if the sender has keys of the store, in memory or in its data directory.
 
     """
 
@@ -1456,10 +1461,12 @@ class Report(TBase):
         'is_resting',
         'relayed',
         'grants_covered',
+        'is_out_of_service',
+        'holds_store',
     )
 
 
-    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None,):
+    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None, is_out_of_service=None, holds_store=None,):
         self.network = network
         self.sender = sender
         self.gossip_generation = gossip_generation
@@ -1477,6 +1484,8 @@ class Report(TBase):
         self.is_resting = is_resting
         self.relayed = relayed
         self.grants_covered = grants_covered
+        self.is_out_of_service = is_out_of_service
+        self.holds_store = holds_store
 
 
 class Promises(TBase):
@@ -1876,6 +1885,7 @@ Configuration.thrift_spec = (
     (1, TType.STRUCT, 'stamp', [Stamp, None], None, ),  # 1
     (2, TType.LIST, 'seats', (TType.STRUCT, [Seat, None], False), None, ),  # 2
     (3, TType.LIST, 'absent', (TType.STRUCT, [Seat, None], False), None, ),  # 3
+    (4, TType.STRUCT, 'tie_breaker', [Seat, None], None, ),  # 4
 )
 all_structs.append(Ballot)
 Ballot.thrift_spec = (
@@ -1917,6 +1927,8 @@ Report.thrift_spec = (
     (15, TType.BOOL, 'is_resting', None, None, ),  # 15
     (16, TType.STRUCT, 'relayed', [Relayed, None], None, ),  # 16
     (17, TType.BOOL, 'grants_covered', None, None, ),  # 17
+    (18, TType.BOOL, 'is_out_of_service', None, None, ),  # 18
+    (19, TType.BOOL, 'holds_store', None, None, ),  # 19
 )
 all_structs.append(Promises)
 Promises.thrift_spec = (

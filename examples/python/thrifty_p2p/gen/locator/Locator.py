@@ -164,7 +164,7 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
     def health_verdict(self, generation, fault, can_be_spared):
         """
         Tells the process of this `generation` that most of its examiners have found a fault in it. If
-        `can_be_spared` is true, the process takes itself out of service.
+        `can_be_spared` is true and the process agrees, it takes itself out of service.
 
         Parameters:
          - generation
@@ -612,7 +612,7 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
     def health_verdict(self, generation, fault, can_be_spared):
         """
         Tells the process of this `generation` that most of its examiners have found a fault in it. If
-        `can_be_spared` is true, the process takes itself out of service.
+        `can_be_spared` is true and the process agrees, it takes itself out of service.
 
         Parameters:
          - generation
