@@ -325,7 +325,16 @@ impl Cluster {
 
     /// Waits until all nodes that run are settled in one network.
     pub fn settle(&self) {
-        if !eventually(SETTLE_TIME, || self.is_settled()) {
+        self.wait_until_settled(|| self.running());
+    }
+
+    /// Waits until the nodes on `hosts` are settled without any others.
+    pub fn settle_among(&self, hosts: &[Host]) {
+        self.wait_until_settled(|| hosts.to_vec());
+    }
+
+    fn wait_until_settled(&self, hosts: impl Fn() -> Vec<Host>) {
+        if !eventually(SETTLE_TIME, || are_settled(&hosts())) {
             for host in self.running() {
                 let stats = stats(host).map(|all| NodeStats {
                     server: None,
@@ -335,7 +344,7 @@ impl Cluster {
             }
             panic!("the network does not settle within {SETTLE_TIME:?}");
         }
-        info!("settled: {:?}", self.running());
+        info!("settled: {:?}", hosts());
     }
 
     /// The promise of a settled network: so many nodes have the last write of each key.
@@ -371,7 +380,7 @@ impl Cluster {
                 continue;
             }
             // A node can go out of service for a fault that has just been repaired.
-            if !self.is_settled() {
+            if !are_settled(&self.running()) {
                 self.settle();
                 return self.assert_copies(keys);
             }
@@ -381,18 +390,18 @@ impl Cluster {
             );
         }
     }
+}
 
-    fn is_settled(&self) -> bool {
-        let (running, mut placement) = (self.running(), None);
-        let is_settled = |host: &Host| {
-            let reply = call(*host, |node| Ok((node.get_all()?, node.stats(false)?)));
-            reply.is_ok_and(|(ring, stats)| {
-                ring.len() == running.len()
-                    && (stats.serving, stats.phase) == (Some(true), Some(Phase::SETTLED))
-                    && stats.is_stopped != Some(true)
-                    && *placement.get_or_insert(stats.placement_id) == stats.placement_id
-            })
-        };
-        running.iter().all(is_settled)
-    }
+fn are_settled(hosts: &[Host]) -> bool {
+    let mut placement = None;
+    let is_settled = |host: &Host| {
+        let reply = call(*host, |node| Ok((node.get_all()?, node.stats(false)?)));
+        reply.is_ok_and(|(ring, stats)| {
+            ring.len() == hosts.len()
+                && (stats.serving, stats.phase) == (Some(true), Some(Phase::SETTLED))
+                && stats.is_stopped != Some(true)
+                && *placement.get_or_insert(stats.placement_id) == stats.placement_id
+        })
+    };
+    hosts.iter().all(is_settled)
 }

@@ -6,7 +6,6 @@ use log::info;
 
 use crate::cluster::Cluster;
 use crate::kernel::{self, Firewall, Health, Host, NetworkFault, ProcessorFault, any, ms};
-use crate::meter::RECOVERY_TIME;
 
 /// A fault of one host. It survives restarts of the node, and lasts until it is repaired.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -37,15 +36,6 @@ impl Defect {
             defects.extend([Defect::SlowDisk(ms(any(&[20, 300, 2_000, 8_000]))); 2]);
         }
         any(&defects)
-    }
-
-    /// Returns the time within which the other nodes must recover. The guide's page on half-alive nodes explains
-    /// why a very slow processor can take longer.
-    pub fn recovery_time(self) -> Duration {
-        match self {
-            Defect::Processor(ProcessorFault::Slow(step)) if step >= ms(50) => 2 * RECOVERY_TIME,
-            _ => RECOVERY_TIME,
-        }
     }
 
     /// Gives `host` this defect, in place of any other defect of the same part.

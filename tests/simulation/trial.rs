@@ -20,11 +20,15 @@ pub const SLOW_DISK: Defect = Defect::SlowDisk(ms(2_000));
 
 /// What a node logs when it goes out of service.
 pub const WITHDRAWAL: &str = "this node is out of service";
+/// What it logs when its probation ends.
+pub const RETURN: &str = "this node is returning to service";
+
+pub const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 
 /// Runs a scenario in each `--on-split` mode. Its arguments are that option and a number of nodes.
 pub fn in_both_modes(scenario: impl FnOnce(&str, Host)) {
     simulate_seeds(amount(2, 6), |seed| {
-        let mode = ["--on-split continue", "--on-split stop"][seed as usize % 2];
+        let mode = MODES[seed as usize % 2];
         scenario(mode, [3, 5, 4][seed as usize / 2 % 3]);
     });
 }
@@ -42,6 +46,11 @@ pub fn ring_at(host: Host) -> Vec<Location> {
 
 pub fn locations(hosts: &[Host]) -> Vec<Location> {
     hosts.iter().copied().map(location).collect()
+}
+
+pub fn assert_nobody_was_removed() {
+    let removed = hosts_that_logged(WITHDRAWAL);
+    assert!(removed.is_empty(), "{removed:?} went out of service");
 }
 
 /// A cluster under load, in which one node is going to be faulty.
@@ -69,17 +78,13 @@ impl Trial {
 
     /// Causes a fault, and checks that the healthy nodes recover in time and keep serving.
     pub fn assert_recovery_from(&mut self, fault: impl FnOnce(&mut Cluster, Host)) {
-        self.assert_recovery_within(RECOVERY_TIME, fault);
-    }
-
-    pub fn assert_recovery_within(&mut self, time: Duration, fault: impl FnOnce(&mut Cluster, Host)) {
         let meter = Meter::start(&self.workload, &self.healthy);
         let former = meter.measure();
         self.workload.rush();
         sleep(up_to(20));
         let began = now();
         fault(&mut self.cluster, self.bad);
-        sleep(time.saturating_sub(now() - began));
+        sleep(RECOVERY_TIME.saturating_sub(now() - began));
         meter.assert_half_of(former, amount(2, 6));
     }
 

@@ -19,7 +19,10 @@ use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
 use crate::story::{has_logged, hosts_that_logged};
-use crate::trial::{CLOSED_PORT, SLOW_DISK, Trial, WITHDRAWAL, in_both_modes, locations, ring_at};
+use crate::trial::{
+    CLOSED_PORT, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes, locations,
+    ring_at,
+};
 
 const STARVED: Defect = Defect::Processor(ProcessorFault::Starved(ms(1_200), ms(50)));
 
@@ -27,8 +30,7 @@ const STARVED: Defect = Defect::Processor(ProcessorFault::Starved(ms(1_200), ms(
 fn assert_survives(defect: Defect, options: &str, reasons: &[&str]) {
     in_both_modes(|mode, nodes| {
         let mut trial = Trial::start(nodes, &format!("{mode} {options}"));
-        let time = defect.recovery_time();
-        trial.assert_recovery_within(time, |cluster, bad| defect.inflict(cluster, bad));
+        trial.assert_recovery_from(|cluster, bad| defect.inflict(cluster, bad));
         assert_eq!(
             hosts_that_logged(WITHDRAWAL),
             [trial.bad],
@@ -49,11 +51,6 @@ fn assert_survives(defect: Defect, options: &str, reasons: &[&str]) {
         }
         trial.finish();
     });
-}
-
-fn assert_nobody_was_removed() {
-    let removed = hosts_that_logged(WITHDRAWAL);
-    assert!(removed.is_empty(), "{removed:?} went out of service");
 }
 
 #[test]

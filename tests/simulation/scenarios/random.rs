@@ -5,9 +5,7 @@
 //! or in the middle of a rebalance.
 //!
 //! In liveness mode, the last episode never repairs the faults of one node. The other nodes must recover
-//! anyway.
-
-use std::time::Duration;
+//! anyway. `second_faults` has a liveness mode that aims its faults at the stages of a verdict.
 
 use log::info;
 
@@ -73,8 +71,6 @@ struct Scenario {
     members: Vec<Host>,
     /// What the current episode has done to nodes.
     hit: Vec<(Fault, Host)>,
-    /// The time within which the other nodes must recover from the latest defect.
-    recovery_time: Duration,
 }
 
 fn run(seed: u64, options: &str, faults: &[Fault]) {
@@ -94,7 +90,6 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     if scenario.cluster.has_disks() {
         lasting.push(StallDisk);
     }
-    scenario.recovery_time = RECOVERY_TIME;
     scenario.strike(any(&lasting));
     let (fault, victim) = scenario.hit[0];
     // The lasting fault counts as a loss, so that the other faults stay within what the store can bear.
@@ -117,7 +112,7 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
         keep_clients_on_one_side(healthy[0], victim);
     }
     let meter = Meter::start(&scenario.workload, &healthy);
-    sleep(scenario.recovery_time);
+    sleep(RECOVERY_TIME);
     meter.assert_half_of(former, amount(2, 6));
     drop(meter);
     // The final checks involve every running node.
@@ -152,7 +147,6 @@ fn run_episodes(seed: u64, options: &str, faults: &[Fault]) -> Scenario {
         cluster,
         replicas,
         hit: Vec::new(),
-        recovery_time: RECOVERY_TIME,
     };
     // The reads of a watcher commit pending writes early, which could hide a bug. Some seeds therefore have none.
     if seed % 2 == 1 {
@@ -259,11 +253,7 @@ impl Scenario {
                 self.workload.probe(host);
             }
             Swap => cluster.let_swap(Some(host)),
-            Defective => {
-                let defect = Defect::any(cluster);
-                self.recovery_time = defect.recovery_time();
-                defect.inflict(cluster, host);
-            }
+            Defective => Defect::any(cluster).inflict(cluster, host),
             Leave => cluster.interrupt(host),
             Join => {
                 host = cluster.new_host();

@@ -40,7 +40,7 @@ fn wait_until_it_serves(host: Host) {
 /// Heals a partition so that the nodes `first` settle by themselves under new generations, and the nodes `second`
 /// then join them. Returns in the middle of that rebalance.
 fn heal_so_that_one_side_settles_first(scene: &Scene, first: &[Host], second: &[Host]) {
-    scene.spoil(first, second, Link::Delays(ms(100)));
+    scene.spoil(first, second, Link::Delays(ms(200)));
     let slow_pulls = Link::DelaysCalls("pull", ms(3_000));
     scene.spoil(second, first, slow_pulls);
     // Whichever side is called learns first that it was declared down. So only `second` may open connections.

@@ -1,7 +1,5 @@
 //! `--on-split stop`: faults that need not stall the cluster do not, and `settled` means that a node may go.
 
-use std::fs;
-
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
@@ -54,33 +52,6 @@ fn a_link_is_not_cut_merely_because_replies_are_late() {
         scene.spoil(&[1, 2], &[1, 2], DelaysCalls("exchange", ms(700)));
         sleep(ms(4_000));
         assert!(hosts_that_logged("is cut").is_empty());
-        scene.finish();
-    });
-}
-
-#[test]
-fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
-    simulate(2, || {
-        let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
-        sleep(ms(2_000));
-        let outdated = fs::read("1/promises").unwrap();
-        scene.kill(1);
-        scene.start(1);
-        for (old, new) in [(2, 4), (3, 5)] {
-            scene.start(new);
-            scene.settle();
-            scene.leave(old);
-        }
-        scene.settle();
-        // A release without consensus would have left the directories like this.
-        for host in [1, 4, 5] {
-            scene.kill(host);
-            fs::remove_file(format!("{host}/promises")).unwrap();
-        }
-        fs::write("1/promises", outdated).unwrap();
-        for host in [4, 5, 1] {
-            scene.start(host);
-        }
         scene.finish();
     });
 }

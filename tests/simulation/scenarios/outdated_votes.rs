@@ -1,0 +1,92 @@
+//! A node starts with a `promises` file that the rest of its cluster has forgotten.
+
+use std::fs;
+
+use crate::judge::Judge;
+use crate::kernel::{Host, any, ms, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::Scene;
+
+#[test]
+fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
+    simulate(2, || {
+        let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+        sleep(ms(2_000));
+        let outdated = fs::read("1/promises").unwrap();
+        scene.kill(1);
+        scene.start(1);
+        for (old, new) in [(2, 4), (3, 5)] {
+            scene.start(new);
+            scene.settle();
+            scene.leave(old);
+        }
+        scene.settle();
+        // A release without consensus would have left the directories like this.
+        for host in [1, 4, 5] {
+            scene.kill(host);
+            fs::remove_file(format!("{host}/promises")).unwrap();
+        }
+        fs::write("1/promises", outdated).unwrap();
+        for host in [4, 5, 1] {
+            scene.start(host);
+        }
+        scene.finish();
+    });
+}
+
+/// Returns a cluster of the hosts 1 to 3 with many decisions behind it, in which the node on host 4 was a member.
+fn without_fourth_node(has_left: bool) -> Scene {
+    let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+    for host in [4, 5, 6] {
+        scene.start(host);
+        scene.settle();
+    }
+    scene.leave(5);
+    scene.leave(6);
+    if has_left {
+        scene.leave(4);
+    } else {
+        scene.kill(4);
+    }
+    scene.settle();
+    scene
+}
+
+/// Stops these nodes, and leaves their directories as a release without consensus would.
+fn forget_votes(scene: &Scene, hosts: &[Host]) {
+    for host in hosts {
+        scene.kill(*host);
+        fs::remove_file(format!("{host}/promises")).unwrap();
+    }
+}
+
+#[test]
+fn a_node_that_was_off_while_the_others_restarted_consensus_joins_them() {
+    simulate_seeds(4, |seed| {
+        let mut scene = without_fourth_node(seed % 2 == 0);
+        forget_votes(&scene, &[1, 2, 3]);
+        (1..=3).for_each(|host| scene.start(host));
+        scene.settle();
+        sleep(ms(3_000));
+        scene.start(4);
+        for _ in 0..20 {
+            assert!(scene.put(1), "the running cluster has stopped");
+            sleep(ms(200));
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_forgotten_node_that_starts_together_with_the_others_does_not_overrule_them() {
+    simulate_seeds(6, |seed| {
+        let mut scene = without_fourth_node(seed % 2 == 0);
+        forget_votes(&scene, &[1, 2, 3]);
+        for host in [4, 1, 2, 3] {
+            scene.start(host);
+            sleep(up_to(any(&[1, 2_000])));
+        }
+        scene.begin(&[1], Judge::put);
+        scene.finish();
+    });
+}

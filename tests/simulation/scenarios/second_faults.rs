@@ -1,0 +1,235 @@
+//! Something else happens while a half-alive node is being taken out of service, or is on probation.
+
+use log::info;
+
+use crate::cluster::{Cluster, client};
+use crate::defect::Defect;
+use crate::kernel::NetworkFault::{ClosedPort, LostAddress, NoOutgoing, PacketSize};
+use crate::kernel::{
+    Firewall, Host, Link, ProcessorFault, any, below, eventually, ms, one_in, sleep, up_to,
+    wait_for_call,
+};
+use crate::long::amount;
+use crate::meter::{Meter, RECOVERY_TIME};
+use crate::run::simulate_seeds;
+use crate::story::has_logged;
+use crate::trial::{CLOSED_PORT, MODES, RETURN, Trial, WITHDRAWAL};
+
+/// A disk that is slow enough for a verdict, but on which a vote can still be saved in time.
+const SLOW_DISK: Defect = Defect::SlowDisk(ms(400));
+
+fn cut_link(cluster: &Cluster, one: Host, other: Host) {
+    cluster.spoil(&[one], &[other], Link::Drops);
+    cluster.spoil(&[other], &[one], Link::Drops);
+}
+
+/// Returns a trial whose bad node is out of service, and whose store has settled without it.
+fn with_node_out_of_service(nodes: Host, options: &str, defect: Defect) -> Trial {
+    let trial = Trial::start(nodes, options);
+    trial.take_out(defect);
+    trial.cluster.settle_among(&trial.healthy);
+    trial
+}
+
+#[test]
+fn a_node_that_is_out_of_service_bridges_a_cut_link() {
+    simulate_seeds(amount(2, 6), |seed| {
+        let options = format!("{} --data", MODES[seed as usize % 2]);
+        let mut trial = with_node_out_of_service(3, &options, SLOW_DISK);
+        let [one, other] = trial.healthy[..].try_into().unwrap();
+        trial.assert_recovery_from(|cluster, _| cut_link(cluster, one, other));
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes() {
+    simulate_seeds(amount(4, 12), |seed| {
+        let defect = [CLOSED_PORT, SLOW_DISK][seed as usize % 2];
+        let mut trial = with_node_out_of_service(3, "--on-split stop --data", defect);
+        let crashed = trial.healthy.swap_remove(below(2));
+        trial.assert_recovery_from(|cluster, bad| {
+            if seed / 2 % 2 == 0 {
+                Defect::repair(cluster, bad);
+            }
+            cluster.cut_power(crashed);
+        });
+        trial.cluster.start(crashed);
+        trial.finish();
+    });
+}
+
+#[test]
+fn one_side_serves_if_the_tie_breaker_cannot_bridge_the_cut_link() {
+    simulate_seeds(amount(2, 8), |_| {
+        let trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
+        cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
+        sleep(RECOVERY_TIME);
+        let serves = |host: &&Host| client(**host).put(b"probe", b"").is_ok();
+        assert_eq!(trial.healthy.iter().filter(serves).count(), 1);
+        trial.finish();
+    });
+}
+
+#[test]
+fn nodes_that_are_out_of_service_are_no_side_of_a_partition() {
+    simulate_seeds(2, |_| {
+        let mut trial = with_node_out_of_service(5, "", CLOSED_PORT);
+        trial.bad = trial.healthy.pop().unwrap();
+        trial.take_out(CLOSED_PORT);
+        trial.cluster.settle_among(&trial.healthy);
+        let crashed = trial.healthy.pop().unwrap();
+        trial.cluster.cut_power(crashed);
+        trial.cluster.settle_among(&trial.healthy);
+        let client = client(trial.healthy[0]);
+        assert_eq!(client.get(b"missing").unwrap(), None);
+        client.list(b"", b"", 10).unwrap();
+        trial.cluster.start(crashed);
+        trial.finish();
+    });
+}
+
+/// The stages through which a half-alive node passes, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
+enum Stage {
+    Faulty,
+    Examined,
+    /// The node has just gone out of service.
+    Withdrawn,
+    /// The store has settled without the node.
+    Replaced,
+    /// The node has been repaired, and is on probation.
+    Repaired,
+    Returning,
+}
+
+const STAGES: [Stage; 6] = [
+    Stage::Faulty,
+    Stage::Examined,
+    Stage::Withdrawn,
+    Stage::Replaced,
+    Stage::Repaired,
+    Stage::Returning,
+];
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum SecondFault {
+    Kill,
+    PowerOff,
+    Hang,
+    Leave,
+    Cut,
+    StopBadNode,
+    RestartBadNode,
+}
+
+const SECOND_FAULTS: [SecondFault; 7] = [
+    SecondFault::Kill,
+    SecondFault::PowerOff,
+    SecondFault::Hang,
+    SecondFault::Leave,
+    SecondFault::Cut,
+    SecondFault::StopBadNode,
+    SecondFault::RestartBadNode,
+];
+
+/// Chooses a defect for which a node always goes out of service.
+fn any_severe_defect(cluster: &Cluster) -> Defect {
+    let firewall = any(&[Firewall::Drops, Firewall::Rejects]);
+    if cluster.has_disks() && one_in(3) {
+        return SLOW_DISK;
+    }
+    any(&[
+        Defect::Network(ClosedPort(firewall)),
+        Defect::Network(NoOutgoing(firewall)),
+        Defect::Network(LostAddress),
+        Defect::Network(PacketSize(1_400)),
+        Defect::Processor(ProcessorFault::Starved(ms(600), ms(50))),
+    ])
+}
+
+/// Gives the bad node a defect, and returns when that node has reached `stage`.
+fn reach(trial: &Trial, stage: Stage) {
+    let logs = |part| eventually(2 * RECOVERY_TIME, || has_logged(trial.bad, part));
+    any_severe_defect(&trial.cluster).inflict(&trial.cluster, trial.bad);
+    if stage == Stage::Faulty {
+        return sleep(up_to(3_000));
+    }
+    if stage == Stage::Examined {
+        wait_for_call("health_examine", RECOVERY_TIME).expect("nobody examines the node");
+        return sleep(up_to(5_000));
+    }
+    assert!(logs(WITHDRAWAL), "the bad node stays in service");
+    if stage >= Stage::Replaced {
+        trial.cluster.settle_among(&trial.healthy);
+    }
+    if stage >= Stage::Repaired {
+        Defect::repair(&trial.cluster, trial.bad);
+        sleep(up_to(3_000));
+    }
+    if stage == Stage::Returning {
+        assert!(logs(RETURN), "the bad node does not return");
+    }
+    sleep(up_to(any(&[1, 300])));
+}
+
+/// Causes the second fault. It hits the bad node or the node `other`.
+fn strike(trial: &mut Trial, fault: SecondFault, other: Host) {
+    let (cluster, bad) = (&mut trial.cluster, trial.bad);
+    match fault {
+        SecondFault::StopBadNode => cluster.interrupt(bad),
+        SecondFault::RestartBadNode => {
+            cluster.kill(bad);
+            sleep(up_to(2_000));
+            cluster.start(bad);
+        }
+        SecondFault::Kill => cluster.kill(other),
+        SecondFault::PowerOff => cluster.cut_power(other),
+        SecondFault::Hang => cluster.stop(other),
+        SecondFault::Leave => cluster.interrupt(other),
+        SecondFault::Cut => cut_link(cluster, other, trial.healthy[0]),
+    }
+}
+
+/// Liveness mode: each seed takes the next pair of a stage and a second fault. The second fault is never repaired.
+/// Neither is the defect, unless the remaining nodes are too few to do without both nodes.
+#[test]
+fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
+    simulate_seeds(amount(4, 84), |seed| {
+        let (stage, fault) = (STAGES[seed as usize % 6], SECOND_FAULTS[seed as usize % 7]);
+        let (mode, disk) = (MODES[seed as usize / 42 % 2], any(&["", "--data"]));
+        let nodes = any(&[3, 3, 4, 5]);
+        let mut trial = Trial::start(nodes, &format!("{mode} {disk}"));
+        let load = Meter::start(&trial.workload, &trial.healthy);
+        let former = load.measure();
+        reach(&trial, stage);
+        info!("{fault:?} at the stage {stage:?}");
+        let other = trial.healthy.swap_remove(below(trial.healthy.len()));
+        strike(&mut trial, fault, other);
+        drop(load);
+
+        let is_short_of_nodes = match fault {
+            SecondFault::StopBadNode | SecondFault::RestartBadNode => false,
+            SecondFault::Cut => nodes == 3,
+            _ => nodes <= 4 && stage < Stage::Replaced,
+        };
+        if is_short_of_nodes {
+            sleep(up_to(8_000));
+            Defect::repair(&trial.cluster, trial.bad);
+        }
+        let meter = Meter::start(&trial.workload, &trial.healthy);
+        sleep(2 * RECOVERY_TIME);
+        meter.assert_half_of(former, 2);
+        drop(meter);
+
+        trial.cluster.resume(other);
+        trial.cluster.heal();
+        Defect::repair(&trial.cluster, trial.bad);
+        for host in [trial.bad, other] {
+            if trial.cluster.end(host).is_some() {
+                trial.cluster.start(host);
+            }
+        }
+        trial.finish();
+    });
+}

@@ -1,0 +1,123 @@
+//! Verdicts and reports that are wrong or come too early: no node may go out of service, or serve stale keys,
+//! because of them.
+
+use thrifty_p2p::locator::TLocatorSyncClient;
+
+use crate::cluster::{Cluster, call, client, location};
+use crate::defect::Defect;
+use crate::kernel::NetworkFault::ClosedPort;
+use crate::kernel::{self, Firewall, Host, Link, eventually, ms, now, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::Scene;
+use crate::story::{has_logged, hosts_that_logged};
+use crate::trial::{MODES, RETURN, WITHDRAWAL, assert_nobody_was_removed, ring_at};
+
+const REJECTED_PORT: Defect = Defect::Network(ClosedPort(Firewall::Rejects));
+
+/// Tells a node that it is faulty and can be spared, although nobody has examined it.
+fn send_verdict(host: Host) {
+    let members = call(host, |node| node.members()).unwrap().members.unwrap();
+    let mut records = members.iter();
+    let own = records.find(|it| it.location == Some((&location(host)).into()));
+    let generation = own.unwrap().generation.unwrap();
+    call(host, |node| {
+        node.health_verdict(generation, "it is accused".into(), true)
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_node_that_started_before_its_peers_does_not_flap_after_one_partition() {
+    simulate_seeds(12, |seed| {
+        let mut cluster = Cluster::of(3, &format!("{} --data", MODES[seed as usize % 2]));
+        (1..=3).for_each(|host| cluster.kill(host));
+        cluster.start(3);
+        sleep(ms(3_000));
+        // In most runs, the first contact is then a call of the node that has been alone.
+        REJECTED_PORT.inflict(&cluster, 3);
+        let added = || {
+            hosts_that_logged("added ")
+                .iter()
+                .filter(|it| **it == 3)
+                .count()
+        };
+        let before = added();
+        cluster.start(1);
+        cluster.start(2);
+        eventually(ms(1_000), || added() > before);
+        Defect::repair(&cluster, 3);
+        cluster.settle();
+        sleep(ms(1_000));
+        cluster.split(&[3], Link::Drops);
+        sleep(ms(2_500));
+        cluster.heal();
+        sleep(ms(5_000));
+        assert_nobody_was_removed();
+    });
+}
+
+#[test]
+fn a_node_behind_a_rejecting_firewall_serves_no_stale_read() {
+    simulate_seeds(6, |seed| {
+        let (scene, [bad, writer, _]) = Scene::of::<3>(MODES[seed as usize % 2]);
+        sleep(ms(3_000) + up_to(500));
+        // A client on the node's own host gets past the firewall, as a client of another port would.
+        let (judge, key, end) = (scene.judge.clone(), scene.key.clone(), now() + ms(12_000));
+        kernel::start(bad, move || {
+            while now() < end {
+                _ = judge.read(&client(bad), &key);
+                sleep(ms(20));
+            }
+        });
+        REJECTED_PORT.inflict(&scene, bad);
+        while now() < end {
+            scene.put(writer);
+            sleep(ms(50));
+        }
+        Defect::repair(&scene, bad);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_its_cluster_needs_ignores_a_verdict_that_says_otherwise() {
+    simulate_seeds(6, |seed| {
+        let (nodes, replicas) = [(1, 3), (2, 3), (3, 1)][seed as usize / 2 % 3];
+        let options = format!("{} --replicas {replicas}", MODES[seed as usize % 2]);
+        let cluster = Cluster::of(nodes, &options);
+        send_verdict(1);
+        sleep(ms(1_000));
+        assert_nobody_was_removed();
+        client(1).put(b"key", b"value").unwrap();
+        cluster.settle();
+    });
+}
+
+#[test]
+fn a_probation_ends_if_nobody_examines_the_node() {
+    simulate(2, || {
+        let (scene, [accused, ..]) = Scene::of::<3>("");
+        scene.split(
+            &[accused],
+            Link::DelaysCalls("health_examine", ms(1_000_000)),
+        );
+        send_verdict(accused);
+        assert!(eventually(ms(1_000), || has_logged(accused, WITHDRAWAL)));
+        assert!(eventually(ms(45_000), || has_logged(accused, RETURN)));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_cannot_call_its_examiners_stays_out_of_service() {
+    long_test!();
+    simulate(2, || {
+        let (scene, [bad, other, _]) = Scene::of::<3>("");
+        Defect::Network(kernel::NetworkFault::NoOutgoing(Firewall::Drops)).inflict(&scene, bad);
+        sleep(ms(90_000));
+        assert!(has_logged(bad, WITHDRAWAL) && !has_logged(bad, RETURN));
+        assert_eq!(ring_at(other).len(), 2);
+        Defect::repair(&scene, bad);
+        scene.finish();
+    });
+}
