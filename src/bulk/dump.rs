@@ -115,6 +115,24 @@ pub(crate) fn dump_as(
     output.flush().map_err(Error::Output)
 }
 
+/// Returns true if the store has a key that starts with `prefix`.
+pub(crate) fn has_keys(client: &RingClient, prefix: &[u8]) -> Result<bool, Error> {
+    let mut scan = Scan::new(client, prefix, false);
+    while let Some(chunk) = scan.next_chunk()? {
+        if !chunk.keys.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns true if `text` has no lines other than those that a dump without pairs can have.
+pub(crate) fn is_empty_dump(text: &[u8]) -> bool {
+    let header = DumpFormat::Csv.header();
+    text.split_inclusive(|byte| *byte == b'\n')
+        .all(|line| line == header.as_bytes() || Mark::of(line.trim_ascii_end()).is_some())
+}
+
 /// Reads all pairs with a prefix as one chunk, without walking through the other keys. Such pairs arrive in byte
 /// order, so they can only be written in ring order if they all fit into memory. Returns `None` if they do not.
 fn read_if_few(client: &RingClient, prefix: &[u8]) -> Result<Option<Chunk>, Error> {

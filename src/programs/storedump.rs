@@ -2,21 +2,25 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::bulk::dump::{DumpFormat, dump_as};
+use crate::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
 use crate::bulk::progress::Progress;
 use crate::cli::{self, ClientOptions};
 use crate::error::Error;
+use crate::store::placement::Key;
 use crate::store::table::STRIPES;
 use crate::sys::sync_all;
 use clap::{Parser, ValueEnum};
 use log::warn;
 use nix::errno::Errno;
+
+/// The number of bytes that are read to see whether a file is an empty dump. Such a dump is much shorter.
+const PEEKED_BYTES: u64 = 1024;
 
 /// Export the key-value pairs of the store to a file or stdout
 ///
@@ -55,6 +59,13 @@ struct Options {
     #[arg(long)]
     end: bool,
 
+    /// Replace FILE even if there are no keys to export
+    ///
+    /// Without this option, an empty dump never replaces a file that contains data. The command exits with
+    /// status 4 instead.
+    #[arg(long)]
+    allow_empty: bool,
+
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -68,6 +79,15 @@ pub fn main() -> ExitCode {
         }
         let client = options.client.ring()?;
         let prefix = options.prefix.unwrap_or_default().into_vec();
+        // The check comes before the dump, because some files can only be overwritten in place.
+        if let Some(path) = &file
+            && !options.allow_empty
+            && may_hold_data(path)
+            && !has_keys(&client, &prefix)?
+        {
+            cli::warn_if_pattern(&prefix);
+            return Err(nothing_to_dump(path, &prefix));
+        }
         let format = options
             .format
             .unwrap_or_else(|| default_format(file.as_deref()));
@@ -85,6 +105,29 @@ pub fn main() -> ExitCode {
         }
         Ok(())
     })
+}
+
+/// Returns true if `path` is a regular file, unless the file is known to be empty or to be an empty dump.
+fn may_hold_data(path: &Path) -> bool {
+    let is_filled = |found: fs::Metadata| found.is_file() && found.len() > 0;
+    if !path.metadata().is_ok_and(is_filled) {
+        return false;
+    }
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(PEEKED_BYTES).read_to_end(&mut start));
+    read.is_err() || !is_empty_dump(&start)
+}
+
+fn nothing_to_dump(path: &Path, prefix: &[u8]) -> Error {
+    let why = match prefix {
+        [] => "the store is empty".to_owned(),
+        _ => format!("no key starts with \"{}\"", Key::new(prefix)),
+    };
+    Error::Data(format!(
+        "{} was not replaced, because it contains data and {why}; check that this is the right store, or \
+         use --allow-empty to replace the file with an empty dump",
+        path.display()
+    ))
 }
 
 /// Logs a warning if the file name looks like a prefix, which `storelist` takes in the same position, or like the

@@ -254,6 +254,24 @@ fn a_dump_keeps_the_permissions_of_the_file_that_it_replaces() {
 }
 
 #[test]
+fn an_empty_dump_replaces_a_file_with_pairs_only_on_request() {
+    let shell = Shell::new();
+    shell.run(0, "storeput a 1; storedump d");
+    shell.says(4, "storedump --prefix b d", "no key starts with \"b\"");
+    shell.run(0, "storedel a");
+    for options in ["", "--end", "--format csv"] {
+        shell.says(4, &format!("storedump {options} d"), "--allow-empty");
+    }
+    assert_eq!(shell.run(0, "cat d; ls").0, "a\t1\nd\n");
+    assert_eq!(shell.run(0, "storedump --allow-empty d; cat d").0, "");
+    // The nightly dump of a store that is still empty loses nothing.
+    for options in ["--end", "--format csv --end", "--format json --end", ""] {
+        let line = format!("storedump {options} d; storedump {options} new");
+        assert_eq!(shell.run(0, &line).1, "");
+    }
+}
+
+#[test]
 fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
     let shell = Shell::new();
     let probe = "mkdir d; touch outer d/inner; unshare -m mount --bind outer d/inner || echo no";
@@ -265,5 +283,7 @@ fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
         let dump = format!("{folder}; mount --bind outer d/inner; storedump d/inner");
         let line = format!("storeput a 1; unshare -m sh -ec '{dump}'; cat outer; ls d");
         assert_eq!(shell.run(0, &line).0, "a\t1\ninner\n");
+        shell.run(4, &format!("storedel a; unshare -m sh -ec '{dump}'"));
+        assert_eq!(shell.run(0, "cat outer").0, "a\t1\n");
     }
 }
