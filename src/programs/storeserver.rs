@@ -79,6 +79,13 @@ struct Options {
         value_parser = cli::network_name)]
     restore_as: Option<String>,
 
+    /// Let --restore-as convert a directory that is not a copy
+    ///
+    /// The node can then never return to its former cluster with this directory. A snapshot of a whole disk or
+    /// file system needs this option too, because it looks like the original.
+    #[arg(long, requires = "restore_as")]
+    restore_in_place: bool,
+
     /// Maximum size of a key
     #[arg(long, value_name = "BYTES", default_value_t = MAX_KEY as u32, help_heading = "Limits",
         value_parser = clap::value_parser!(u32).range(1..=MAX_KEY as i64))]
@@ -127,6 +134,23 @@ pub fn simulate(
     })
 }
 
+/// Fails if `--restore-as` would take a node's original directory away from its cluster without consent.
+fn refuse_to_convert_original(options: &Options) -> Result<(), Error> {
+    if let (Some(path), Some(name)) = (&options.data, &options.restore_as)
+        && !options.restore_in_place
+        && let Some(network) = Directory::cluster_of_original(path)
+        && network != format!("{SERVICE}/{name}")
+    {
+        return Err(Error::Usage(format!(
+            "{} looks like the original data directory of a node in the cluster {network}, and --restore-as \
+             would take it out of that cluster for good. Make a copy with `cp -a` and open the copy. To \
+             convert this directory itself, for example because it is a disk snapshot, add --restore-in-place",
+            path.display()
+        )));
+    }
+    Ok(())
+}
+
 /// Runs the node until it has left the cluster.
 fn run(
     options: &Options,
@@ -134,6 +158,7 @@ fn run(
 ) -> Result<(), Error> {
     cli::end_while_starting();
     let mut bind = options.node.bind_options(PORTS)?;
+    refuse_to_convert_original(options)?;
     let redis = options.redis.bind(&mut bind)?;
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,

@@ -153,6 +153,35 @@ fn a_copy_does_not_join_through_an_exported_peer_or_a_reused_cluster_name() {
 }
 
 #[test]
+fn an_original_directory_becomes_a_separate_cluster_only_on_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = ["--data", folder.path().to_str().unwrap()];
+    let mut node = NodeProcess::start("storeserver", &[&data[..], &["--bootstrap"]].concat());
+    assert!(
+        run("storeput", &["-h", node.at(), "a", "1"])
+            .status
+            .success()
+    );
+    node.kill();
+    let before = files(folder.path());
+
+    // Opening the directory would save the new sync mode.
+    let restore = [&data[..], &["--restore-as", "drill", "--sync", "interval"]].concat();
+    let options = [&restore[..], &["--bind", "127.0.0.1", "--port", "0"]].concat();
+    let mut refused = NodeProcess::spawn("storeserver", &options);
+    refused.wait_for("--restore-in-place");
+    assert_eq!(refused.wait().code(), Some(2));
+    assert!(files(folder.path()) == before);
+
+    for consent in [&["--restore-in-place"][..], &[]] {
+        let mut node = NodeProcess::start("storeserver", &[&restore, consent].concat());
+        assert_eq!(run("storeget", &["-h", node.at(), "a"]).stdout, b"1\n");
+        assert!(node.interrupt().success());
+    }
+    Directory::open(folder.path(), SyncMode::Interval, Some("drill")).unwrap();
+}
+
+#[test]
 fn a_flipped_bit_is_an_error_or_has_no_effect_or_cuts_the_last_batch() {
     long_test!();
     let memory = tempfile::tempdir_in("/dev/shm")

@@ -119,11 +119,7 @@ impl Directory {
             Err(TryLockError::Error(e)) => return Err(failed(e)),
             Ok(()) => (),
         }
-        let [used_at, skew] = [0, 8].map(|at| {
-            let mut number = [0; 8];
-            lock.read_exact_at(&mut number, at)
-                .map(|()| i64::from_be_bytes(number))
-        });
+        let (used_at, skew) = read_use(&lock);
         let stored = match fs::read(path.join(STATE)) {
             Ok(bytes) => Some(read_state(&bytes).map_err(|why| {
                 let file = path.join(STATE);
@@ -133,11 +129,8 @@ impl Directory {
             Err(e) => return Err(failed(e)),
         };
         let (stored, identity) = stored.unzip();
-        let (identity, used_at, skew) = (identity.flatten(), used_at.ok(), skew.unwrap_or(0));
-        let origin = match &identity {
-            Some(identity) => identity.origin_of(path),
-            None => origin_without_identity(&lock, used_at.map(|at| at.saturating_add(skew))),
-        };
+        let identity = identity.flatten();
+        let origin = find_origin(path, identity.as_ref());
         if let (Some(state), Some(wanted)) = (&stored, network) {
             let network = &state.network;
             if network.split_once('/').is_none_or(|(_, id)| id != wanted) {
@@ -167,6 +160,14 @@ impl Directory {
             directory.save(state).map_err(failed)?;
         }
         Ok(directory)
+    }
+
+    /// Returns the cluster of the directory at `path` if it is a node's original directory. Returns `None` for a
+    /// copy, and for a directory without a readable state. Unlike opening the directory, this changes no file.
+    pub(crate) fn cluster_of_original(path: &Path) -> Option<String> {
+        let (state, identity) = read_state(&fs::read(path.join(STATE)).ok()?).ok()?;
+        let is_original = find_origin(path, identity.as_ref()) == Origin::Original;
+        is_original.then_some(state.network)
     }
 
     /// Returns the path of the directory.
@@ -277,6 +278,29 @@ impl Directory {
         fs::rename(&new, self.path.join(STATE))?;
         sync_directory(&self.path)
     }
+}
+
+/// Returns the time of the last use and the skew that the `lock` file records.
+fn read_use(lock: &File) -> (Option<i64>, i64) {
+    let [used_at, skew] = [0, 8].map(|at| {
+        let mut number = [0; 8];
+        lock.read_exact_at(&mut number, at).ok()?;
+        Some(i64::from_be_bytes(number))
+    });
+    (used_at, skew.unwrap_or(0))
+}
+
+/// Returns the origin of the directory at `path`, whose state has the given identity.
+fn find_origin(path: &Path, identity: Option<&Identity>) -> Origin {
+    if let Some(identity) = identity {
+        return identity.origin_of(path);
+    }
+    // Every directory that a node has used has this file.
+    let Ok(lock) = File::open(path.join("lock")) else {
+        return Origin::Copy;
+    };
+    let (used_at, skew) = read_use(&lock);
+    origin_without_identity(&lock, used_at.map(|at| at.saturating_add(skew)))
 }
 
 fn write_state(state: &State, identity: Option<&Identity>) -> Vec<u8> {
