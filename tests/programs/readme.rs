@@ -50,6 +50,20 @@ fn typed_slowly(command: &str) -> Option<String> {
     Some(format!("{command}\n{}", wait.unwrap_or_default()))
 }
 
+/// The last step of the quick start.
+const STOP: &str = "kill $(jobs -p)";
+
+/// Like [`typed`], but the last step also prints each exit status other than 0, and each error in the logs.
+fn typed_with_checked_stop(command: &str) -> Option<String> {
+    if !command.starts_with(STOP) {
+        return typed(command);
+    }
+    let statuses = "for id in $ids; do wait $id || echo status $?; done";
+    Some(format!(
+        "ids=$(jobs -p)\n{command}\n{statuses}; grep ERROR target/*.log"
+    ))
+}
+
 /// Runs every command of a page, of which there are at least `least`, in a folder like a clone.
 fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     let _ports = default_ports();
@@ -75,7 +89,8 @@ fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
         skip("redis-cli is not installed, or ports 6380 to 6382 are not all free");
         return;
     }
-    run_page("README.md", 8, typed);
+    assert!(read("README.md").contains(&format!("\n$ {STOP} ")));
+    run_page("README.md", 8, typed_with_checked_stop);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::membership::{Event, EventKind};
 use crate::node::{Node, Vitals};
 use crate::plural::counted;
 use crate::rpc::dispatch::FastPath;
-use crate::store::moving::handoff::wait_for_handoff;
+use crate::store::moving::handoff::leave_and_hand_off;
 use crate::store::placement::NodeId;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
@@ -177,8 +177,7 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn cleanup(&self) {
-        self.view.node.leave();
-        wait_for_handoff(
+        leave_and_hand_off(
             &self.view,
             &self.storage,
             &self.legacy,

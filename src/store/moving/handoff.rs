@@ -48,6 +48,8 @@ struct Handoff<'a> {
     keys: usize,
     /// The placement that held the keys when this node left.
     holders: Arc<Placement>,
+    /// The placement list when this node was asked to leave.
+    placed: Vec<Arc<Placement>>,
     /// The members that remained when this node left, and that are expected to take over its keys.
     successors: Arc<Placement>,
     /// The time since which there has been no other member. None while there is another member.
@@ -57,15 +59,18 @@ struct Handoff<'a> {
     expects_recall: bool,
 }
 
-/// Blocks until the cluster does not need this node any more, or until the handoff fails, and logs the
-/// progress. The node must already have left the ring.
-pub(crate) fn wait_for_handoff(
+/// Leaves the ring. Blocks until the cluster does not need this node any more, or until the handoff fails, and
+/// logs the progress.
+pub(crate) fn leave_and_hand_off(
     view: &View,
     storage: &Storage,
     legacy: &LegacyNodes,
     members: &Members,
     source: &PageSource,
 ) {
+    // Leaving waits for silent members, and the placement list may have dropped them by the time it returns.
+    let placed = view.routing().placements().to_vec();
+    view.node.leave();
     if view.node.is_out_of_service() {
         return info!(
             "skipping the handoff, because the cluster has already continued without this node"
@@ -82,6 +87,7 @@ pub(crate) fn wait_for_handoff(
         keys: storage.table.keys(),
         successors: view.rebalance().current().clone(),
         holders: routing.placements()[0].clone(),
+        placed,
         alone_since: None,
         expects_recall: false,
     };
@@ -219,11 +225,18 @@ impl Handoff<'_> {
 
     /// Reports the keys that nobody has taken over. If all other members have left, the operator is stopping
     /// the cluster on purpose. If some are down, the operator expects the cluster to go on, so the store fails.
+    /// The exception is a member that is proven to have exited, if the store had settled without it before this
+    /// node left. Nobody expects that member to take the keys.
     fn report_remaining_keys(&self) {
         let keys = counted(self.keys, "key");
         let is_durable = self.storage.disk().is_durable();
+        let mut expected = self.view.out_of_reach();
+        for placement in self.placed.iter().chain([&self.successors]) {
+            expected.extend(placement.members().map(|node| node.location.clone()));
+        }
         let mut down = self.view.node.members();
         down.retain(|member| member.status == Status::Down && !member.is_legacy());
+        down.retain(|member| expected.contains(&member.location));
         if let Some(first) = down.first() {
             let outcome = if is_durable {
                 "its data directory keeps the keys"

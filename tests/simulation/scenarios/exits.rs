@@ -112,6 +112,42 @@ fn nodes_that_are_all_stopped_together_exit_with_success() {
 }
 
 #[test]
+fn an_earlier_crash_is_no_failure_of_a_shutdown_if_the_exit_is_proven() {
+    simulate_seeds(16, |seed| {
+        let choice = ["continue", "stop"][seed as usize % 2];
+        let data = ["", "--data"][seed as usize / 2 % 2];
+        let (scene, [crashes, first, last]) = Scene::of(&format!("--on-split {choice} {data}"));
+        scene.kill_with_proof(&[crashes]);
+        scene.settle();
+        for host in [first, last] {
+            scene.interrupt(host);
+            sleep(up_to(any(&[1, 50, 3_000])));
+        }
+        assert_eq!([first, last].map(|host| scene.wait_for_end(host)), [0; 2]);
+    });
+}
+
+#[test]
+fn the_last_node_fails_if_a_member_is_out_of_reach_or_has_died_during_the_handoff() {
+    simulate_seeds(2, |seed| {
+        let (scene, [crashes, first, last]) = Scene::of("");
+        if seed % 2 == 0 {
+            scene.kill(crashes);
+            scene.settle();
+            scene.leave(first);
+            scene.interrupt(last);
+        } else {
+            scene.stop(crashes);
+            scene.interrupt(last);
+            scene.interrupt(first);
+            sleep(ms(100));
+            scene.kill_with_proof(&[crashes]);
+        }
+        assert_ends(&scene, last, 4, "cannot reach any other member");
+    });
+}
+
+#[test]
 fn a_peer_of_another_cluster_is_skipped_if_another_peer_is_suitable() {
     simulate(1, || {
         let mut cluster = Cluster::new("");
