@@ -56,6 +56,34 @@ pub(crate) fn until_resolved<T>(
     }
 }
 
+/// Paces the log lines of a wait that may last for hours. The pause between two lines grows from ten seconds to
+/// five minutes.
+pub(crate) struct Reminder {
+    began: Instant,
+    /// The time from `began` to the next line.
+    next: Duration,
+}
+
+impl Reminder {
+    /// Creates a reminder whose first line is due after `delay`.
+    pub fn after(delay: Duration) -> Reminder {
+        Reminder {
+            began: Instant::now(),
+            next: delay,
+        }
+    }
+
+    /// Returns true if a line is due, and then schedules the next line.
+    pub fn is_due(&mut self) -> bool {
+        let waited = self.began.elapsed();
+        if waited < self.next {
+            return false;
+        }
+        self.next = waited + waited.clamp(Duration::from_secs(10), Duration::from_secs(300));
+        true
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

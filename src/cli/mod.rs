@@ -256,7 +256,7 @@ where
     run_command(command, false, |options: NodeOptions| {
         end_while_starting();
         let mut bind = options.bind_options(PORTS)?;
-        options.choose_route(&mut bind)?;
+        options.wait_for_route(&mut bind)?;
         let node = Node::bind(&bind, service_type)?;
         let at_risk = || "the other nodes will have to detect that this node is down".into();
         end_node_on_signals(&node, at_risk);

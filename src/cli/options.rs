@@ -1,7 +1,6 @@
 //! The command-line options that several commands share.
 
 use std::env;
-use std::mem::replace;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
@@ -22,10 +21,11 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::membership::Tags;
 use crate::node::Node;
-use crate::retry::until_resolved;
+use crate::retry::{Reminder, until_resolved};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::tls::identity::Identity;
 use crate::store::handler::SERVICE;
+use crate::sys::thread;
 
 /// The service type of every location node.
 const LOCATOR: &str = "locator.Locator";
@@ -36,6 +36,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a node and a client, respectively, wait for the host name of a peer to resolve.
 const NODE_NAME_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENT_NAME_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause between two lookups of a name with `--wait-for-peers`.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The environment variable that names the peers.
 const PEERS: &str = "THRIFTY_PEER";
@@ -73,10 +76,17 @@ pub struct NodeOptions {
     ///
     /// The port defaults to 9900. You can list several peers, as in A,B:9901, and the node joins through
     /// the first peer that answers. Every address of a host name counts as a peer. All nodes can use the same
-    /// list, because a node skips its own address. If several new nodes are waiting for each other, the node
-    /// whose address sorts first starts the cluster.
+    /// list, and start at any time: a node that finds itself in the list waits until another peer is up. If
+    /// several new nodes are waiting for each other, the node whose address sorts first starts the cluster.
     #[arg(short = 'h', long = "host", value_name = "PEER", value_delimiter = ',', env = PEERS, value_parser = peer)]
     peers: Vec<Location>,
+
+    /// Wait for the peers without a time limit
+    ///
+    /// Without this option, a node that is not in its own list of peers exits with status 3 if no peer is up
+    /// within 3 to 10 seconds.
+    #[arg(long, requires = "peers", conflicts_with = "bootstrap")]
+    wait_for_peers: bool,
 
     /// Start a new cluster without looking for a peer
     ///
@@ -257,31 +267,48 @@ impl NodeOptions {
     /// # Errors
     /// [`Error::Unresolved`] if no name resolves within ten seconds.
     pub(crate) fn choose_route(&self, options: &mut BindOptions) -> Result<(), Error> {
-        let address = self.advertise.or(self.bind);
-        if !self.bootstrap && address.is_none_or(|ip| ip.is_unspecified()) {
-            options.peer = self.resolved_peer()?;
+        if self.needs_route() {
+            let mut reminder = Reminder::after(Duration::ZERO);
+            options.peer = until_resolved(NODE_NAME_TIMEOUT, || {
+                self.resolved_peer().inspect_err(|e| {
+                    if reminder.is_due() {
+                        info!("waiting for a peer: {e}");
+                    }
+                })
+            })?;
         }
         Ok(())
     }
 
-    fn resolved_peer(&self) -> Result<Option<Location>, Error> {
-        let mut has_said = false;
-        until_resolved(NODE_NAME_TIMEOUT, || {
-            let mut failure = None;
-            for peer in &self.peers {
-                match peer.resolve() {
-                    Ok(_) => return Ok(Some(peer.clone())),
-                    Err(e) => failure = failure.or(Some(Error::Unresolved(peer.clone(), e))),
+    /// Like [`choose_route`](NodeOptions::choose_route), but has no time limit with `--wait-for-peers`.
+    pub(crate) fn wait_for_route(&self, options: &mut BindOptions) -> Result<(), Error> {
+        if self.wait_for_peers && self.needs_route() {
+            let mut reminder = Reminder::after(Duration::ZERO);
+            while let Err(e) = self.resolved_peer() {
+                if reminder.is_due() {
+                    Node::log_unlimited_wait(&e);
                 }
+                thread::sleep(LOOKUP_PAUSE);
             }
-            let failure = failure.map_or(Ok(None), Err);
-            if let Err(e) = &failure
-                && !replace(&mut has_said, true)
-            {
-                info!("waiting for a peer: {e}");
+        }
+        self.choose_route(options)
+    }
+
+    fn needs_route(&self) -> bool {
+        let address = self.advertise.or(self.bind);
+        !self.bootstrap && address.is_none_or(|ip| ip.is_unspecified())
+    }
+
+    /// Returns the first peer whose name resolves, or `None` if there are no peers.
+    fn resolved_peer(&self) -> Result<Option<Location>, Error> {
+        let mut failure = None;
+        for peer in &self.peers {
+            match peer.resolve() {
+                Ok(_) => return Ok(Some(peer.clone())),
+                Err(e) => failure = failure.or(Some(Error::Unresolved(peer.clone(), e))),
             }
-            failure
-        })
+        }
+        failure.map_or(Ok(None), Err)
     }
 
     /// Returns the peers to join, in the form that [`serve`](crate::handler::serve) takes. With `--bootstrap`,
@@ -289,7 +316,7 @@ impl NodeOptions {
     ///
     /// Without `--bootstrap`, the members of an existing cluster may remember this node's address from before a
     /// restart. If that is possible, this method makes the node wait for their calls before it starts a new
-    /// cluster.
+    /// cluster. It also passes `--wait-for-peers` on to the node.
     pub fn peers(&self, node: &Node) -> Vec<Location> {
         if self.bootstrap {
             if !self.peers.is_empty() {
@@ -308,6 +335,9 @@ impl NodeOptions {
             .is_ok_and(|ip: IpAddr| ip.is_loopback());
         if self.port != Some(0) && !(is_local && self.peers.is_empty()) {
             node.expect_callers();
+        }
+        if self.wait_for_peers {
+            node.wait_without_limit();
         }
         self.peers.clone()
     }

@@ -47,11 +47,12 @@ where
 ///
 /// If `peers` is empty, the node looks for a peer with the same service type on this host, and starts a
 /// new cluster if it finds none. If the only peer is the node itself, it also starts a new cluster. The
-/// node serves calls while it joins, so two nodes that start at the same moment find each other.
+/// node serves calls while it joins, so two nodes that start at the same moment find each other. If
+/// `peers` includes the node itself and other nodes, it waits for one of those without a time limit.
 ///
 /// # Errors
-/// Fails if none of the peers can be reached, if a peer belongs to a different cluster, or if a thread
-/// cannot be started. Returns [`Error::Bind`] if the endpoint is already being served.
+/// Fails if none of the peers can be reached in time, if a peer belongs to a different cluster, or if a
+/// thread cannot be started. Returns [`Error::Bind`] if the endpoint is already being served.
 pub fn serve<H, P>(
     handler: H,
     processor: impl FnOnce(H) -> P,

@@ -8,28 +8,38 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::membership::Gossip;
 
+/// What a list of peers resolves to.
+#[derive(Default)]
+pub(super) struct Resolved {
+    /// The addresses of other nodes.
+    pub others: Vec<Location>,
+    /// True if the list also leads to this node.
+    pub has_own: bool,
+    /// The error for one peer that did not resolve, if any.
+    pub failure: Option<Error>,
+}
+
 impl Node {
     /// Resolves `peers` to the addresses of other nodes. Every address of a host name is a peer. Also
     /// returns the error for one peer that did not resolve, if any. Blocks while names are resolved.
     pub(crate) fn resolve_peers(&self, peers: &[Location]) -> (Vec<Location>, Option<Error>) {
-        let (mut others, mut failure) = (Vec::new(), None);
-        for peer in peers {
-            match self.other_addresses(peer) {
-                Ok(addresses) => {
-                    for address in addresses.into_iter().map(Location::from) {
-                        if !others.contains(&address) {
-                            others.push(address);
-                        }
-                    }
-                }
-                Err(e) => failure = Some(Error::Unresolved(peer.clone(), e)),
-            }
-        }
-        (others, failure)
+        let resolved = self.resolve(peers);
+        (resolved.others, resolved.failure)
     }
 
-    /// Returns the addresses of `peer`, without the addresses of this node.
-    fn other_addresses(&self, peer: &Location) -> io::Result<Vec<SocketAddr>> {
+    /// Like [`resolve_peers`](Node::resolve_peers), but also reports whether this node is among `peers`.
+    pub(super) fn resolve(&self, peers: &[Location]) -> Resolved {
+        let mut resolved = Resolved::default();
+        for peer in peers {
+            if let Err(e) = self.add_addresses(peer, &mut resolved) {
+                resolved.failure = Some(Error::Unresolved(peer.clone(), e));
+            }
+        }
+        resolved
+    }
+
+    /// Adds the addresses of `peer` to `resolved`.
+    fn add_addresses(&self, peer: &Location, resolved: &mut Resolved) -> io::Result<()> {
         let mut sockets = peer.resolve()?;
         if sockets.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
@@ -42,6 +52,7 @@ impl Node {
             endpoint.is_reached_at(*socket) || endpoint.is_host_alias(peer.address(), *socket)
         };
         if let Some(own) = sockets.iter().copied().find(is_own) {
+            resolved.has_own = true;
             // A name such as localhost lists each host twice, for IPv4 and for IPv6. The node must not
             // wait for a peer at its own second address.
             sockets.retain(|socket| !is_own(socket) && socket.is_ipv4() == own.is_ipv4());
@@ -49,7 +60,12 @@ impl Node {
             // The IPv6 addresses belong to the same hosts, and this host may be unable to call them.
             sockets.retain(SocketAddr::is_ipv4);
         }
-        Ok(sockets)
+        for address in sockets.into_iter().map(Location::from) {
+            if !resolved.others.contains(&address) {
+                resolved.others.push(address);
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if a call to the IP address `other` reaches this node.

@@ -10,6 +10,7 @@ use std::{io, slice};
 use log::{info, warn};
 
 use super::Node;
+use super::addresses::Resolved;
 use super::calls::CHECK_TIMEOUT;
 use super::shared::State;
 use crate::discover::find_peer;
@@ -19,6 +20,7 @@ use crate::location::Location;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient, TimeSource};
 use crate::membership::{Event, Gossip, Status};
 use crate::plural::counted;
+use crate::retry::Reminder;
 use crate::sys::{Instant, random_bits, thread};
 
 /// How long to retry a peer that refuses connections, since it may still be starting.
@@ -42,8 +44,8 @@ const SAY_AFTER: Duration = Duration::from_millis(500);
 /// The pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The pause between attempts to resolve the peer names of a node that returns to its cluster.
-const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two attempts in a wait that has no time limit.
+const SLOW_RETRY: Duration = Duration::from_secs(1);
 
 /// How long [`Node::leave`] waits for the other members to be notified.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,7 +56,7 @@ impl Node {
     /// join, ring changes are passed to `on_change`.
     ///
     /// The server must already be running. Blocks for at most 40 seconds, plus one second for each
-    /// peer.
+    /// peer, unless the node [waits without a limit](Node::wait_for_peer).
     ///
     /// # Errors
     /// Fails if no peer can be reached, a peer belongs to a different cluster, or a thread cannot be
@@ -104,6 +106,28 @@ impl Node {
         self.shared.state.lock().expects_callers = true;
     }
 
+    /// Makes the node wait for its peers without a time limit, even if it is not among them.
+    pub(crate) fn wait_without_limit(&self) {
+        self.shared.state.lock().waits_for_peers = true;
+    }
+
+    /// Logs why a node is still waiting although it has no time limit, and how the operator can end the wait.
+    pub(crate) fn log_unlimited_wait(failure: &Error) {
+        info!(
+            "waiting for a peer: {failure} (this node waits until a peer is up; to start a new cluster \
+             without the peers, use --bootstrap instead of -h)"
+        );
+    }
+
+    /// Returns the members that have called this node, because they knew an earlier process at its location.
+    fn callers(&self) -> Vec<Location> {
+        self.read(|membership| {
+            let members = membership.live().map(|(member, _)| member);
+            let callers = members.filter(|member| membership.contact(member).is_some());
+            callers.cloned().collect()
+        })
+    }
+
     /// If callers are expected, waits for a member that knew an earlier process at this location.
     /// Returns that member, or `None` if no member calls in time.
     fn wait_for_caller(&self) -> Result<Option<Location>, Error> {
@@ -118,12 +142,7 @@ impl Node {
         );
         let deadline = Instant::now() + CALLER_TIMEOUT;
         loop {
-            let caller = self.read(|membership| {
-                let mut members = membership.live().map(|(member, _)| member);
-                members
-                    .find(|member| membership.contact(member).is_some())
-                    .cloned()
-            });
+            let caller = self.callers().into_iter().next();
             if caller.is_some() || Instant::now() >= deadline {
                 return Ok(caller);
             }
@@ -171,19 +190,34 @@ impl Node {
     /// Returns `None` if this node should start the cluster. That is the case if its only peer is
     /// itself, or if several nodes are waiting for each other and this node has the smallest location
     /// among them.
+    ///
+    /// A node that is among its own peers waits without a time limit. Its list describes a cluster whose
+    /// hosts may start at any time, and no cluster forms unless the first of them waits for the second.
     fn wait_for_peer(
         &self,
         service_type: &str,
         peers: &[Location],
     ) -> Result<Option<Location>, Error> {
         let began = Instant::now();
-        let mut has_said = false;
+        let (mut limited_since, mut reminder) = (began, Reminder::after(SAY_AFTER));
+        let mut is_patient = self.shared.state.lock().waits_for_peers;
         loop {
             // Resolve the names in every round, because a name may only resolve once its host has
             // started.
-            let (others, unresolved) = self.resolve_peers(peers);
+            let Resolved {
+                mut others,
+                has_own,
+                failure: unresolved,
+            } = self.resolve(peers);
             if others.is_empty() && unresolved.is_none() {
                 return Ok(None);
+            }
+            is_patient |= has_own;
+            if is_patient {
+                // Callers have put this node on their ring, and would wait for it as long as it waits.
+                let mut callers = self.callers();
+                callers.retain(|caller| !others.contains(caller));
+                others.extend(callers);
             }
             if let Some(peer) = others.first() {
                 self.announce_wait(peer);
@@ -208,6 +242,8 @@ impl Node {
             if unresolved.is_none() && unsuitable.len() == others.len() {
                 return Err(unsuitable.remove(0));
             }
+            // Waiting does not make a peer suitable, so the operator must learn of it from a failure.
+            let has_limit = !is_patient || !unsuitable.is_empty();
             // An unsuitable peer may be a member whose certificate has expired. Its cluster holds the keys,
             // so the waiting nodes must not start a second cluster next to it.
             if !unsuitable.is_empty() {
@@ -227,14 +263,25 @@ impl Node {
             let is_down = matches!(failure, Error::Refused(..) | Error::ConnectionLost(..));
             let is_slow = may_resolve || !is_down;
             let limit = if is_slow { JOIN_TIMEOUT } else { START_TIMEOUT };
-            if began.elapsed() + RETRY > limit {
+            if !has_limit {
+                limited_since = Instant::now();
+            } else if limited_since.elapsed() + RETRY > limit {
                 return Err(failure);
             }
-            if !has_said && began.elapsed() > SAY_AFTER {
-                has_said = true;
-                info!("waiting for a peer: {failure}");
+            if reminder.is_due() {
+                if !has_limit {
+                    Node::log_unlimited_wait(&failure);
+                } else if is_patient {
+                    info!("waiting for a peer: {failure}");
+                } else {
+                    info!(
+                        "waiting for a peer: {failure} (use --wait-for-peers to wait longer than {limit:?})"
+                    );
+                }
             }
-            if self.endpoint().shutdown().wait_for(RETRY) {
+            let is_early = began.elapsed() < JOIN_TIMEOUT;
+            let pause = if is_early { RETRY } else { SLOW_RETRY };
+            if self.endpoint().shutdown().wait_for(pause) {
                 return Err(interrupted());
             }
         }
@@ -335,7 +382,7 @@ impl Node {
         let address = unresolved.address();
         info!("looking for {unresolved}: {address} does not resolve to an address yet");
         let shutdown = self.endpoint().shutdown().clone();
-        let look_up = move || while !shutdown.wait_for(LOOKUP_PAUSE) && add_resolved().is_some() {};
+        let look_up = move || while !shutdown.wait_for(SLOW_RETRY) && add_resolved().is_some() {};
         let thread = thread::Builder::new().name("names".into());
         thread.spawn(look_up).map(drop)
     }

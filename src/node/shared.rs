@@ -92,6 +92,8 @@ pub(super) struct State {
     /// True if the node may have been a member without remembering it. It then waits to be contacted
     /// before it starts a new cluster.
     pub expects_callers: bool,
+    /// True if the node waits for its peers without a time limit, even if it is not among them.
+    pub waits_for_peers: bool,
     /// Events that the view does not reflect yet.
     pub new_events: Vec<Event>,
     /// Events for the log and the handler.
@@ -187,6 +189,7 @@ impl Shared {
                 has_started: false,
                 is_returning: false,
                 expects_callers: false,
+                waits_for_peers: false,
                 new_events: Vec::new(),
                 events: PendingEvents::default(),
                 collected: 0,

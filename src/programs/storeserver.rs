@@ -183,10 +183,11 @@ fn run(
     if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
-    match options.node.choose_route(&mut bind) {
+    if !is_recovered {
+        options.node.wait_for_route(&mut bind)?;
+    } else if let Err(e) = options.node.choose_route(&mut bind) {
         // A node with saved state can start anyway, because its directory lists the other members.
-        Err(e) if is_recovered => warn!("{e}"),
-        chosen => chosen?,
+        warn!("{e}");
     }
     let node = Node::bind(&bind, SERVICE)?;
     let limits = StoreLimits {

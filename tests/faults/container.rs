@@ -135,6 +135,32 @@ impl Drop for Names {
 }
 
 #[test]
+fn a_node_can_be_told_to_wait_for_a_name_beyond_the_usual_limit() {
+    long_test!();
+    let names = match Names::new() {
+        Ok(names) => names,
+        Err(why) => return skip(format!("no network namespace: {why}")),
+    };
+    let mut nodes = ["location", "storeserver"].map(|name| {
+        let mut first = names.start(name, &["-p", "0", "--bootstrap"]);
+        first.wait_until_it_serves();
+        let peer = format!("first.test:{}", first.location.port());
+        let second = names.start(name, &["-p", "0", "-h", &peer, "--wait-for-peers"]);
+        (first, second)
+    });
+    for (_, second) in &nodes {
+        eventually("the node repeats its line after the limit", SOON, || {
+            let lines = second.lines().join("\n");
+            lines.matches("first.test does not resolve").count() > 1
+        });
+    }
+    names.add("first.test");
+    for (_, second) in &mut nodes {
+        second.wait_until_it_serves();
+    }
+}
+
+#[test]
 fn nodes_and_clients_wait_until_the_name_of_their_peer_resolves() {
     let names = match Names::new() {
         Ok(names) => names,

@@ -4,7 +4,7 @@ use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::Link::{DelaysCalls, Drops};
-use crate::kernel::{Host, Trap, eventually, ms, set_name, sleep, up_to};
+use crate::kernel::{Host, Trap, any, below, eventually, ms, set_name, set_online, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
 
@@ -57,6 +57,88 @@ fn nodes_that_share_one_name_with_several_addresses_form_one_cluster() {
         }
         cluster.settle();
         assert_eq!(cluster.running(), [1, 2, 3]);
+        assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
+    });
+}
+
+#[test]
+fn nodes_that_list_themselves_form_one_cluster_however_far_apart_they_start() {
+    simulate_seeds(16, |seed| {
+        let choice = ["continue", "stop"][seed as usize % 2];
+        let data = ["", "--data"][seed as usize / 2 % 2];
+        let mut cluster = Cluster::new(&format!("--on-split {choice} {data}"));
+        let all = Vec::from_iter(1..=any(&[2, 3, 5]));
+        let line = ["-h store.test".into(), peers(&all)];
+        for host in &all {
+            set_name("store.test", *host);
+            // A host that is off is silent, whereas a host without a node refuses connections.
+            set_online(*host, seed / 4 % 2 == 0);
+        }
+        let mut unstarted = all.clone();
+        while !unstarted.is_empty() {
+            let host = unstarted.swap_remove(below(unstarted.len()));
+            cluster.start_with(host, &line[seed as usize / 8 % 2]);
+            let is_first = cluster.running().len() == 1;
+            sleep(ms(if is_first { 4_000 } else { 0 }) + up_to(any(&[10, 4_000, 60_000])));
+        }
+        cluster.settle();
+        assert_eq!(cluster.running(), all);
+        assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
+        assert!(hosts_that_logged("paused").is_empty());
+        client(1).put(b"key", b"value").unwrap();
+    });
+}
+
+#[test]
+fn a_waiting_node_repeats_how_to_go_on_without_flooding_the_log_and_ends_on_a_signal() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("--data");
+        cluster.start_with(1, &peers(&[1, 9]));
+        cluster.start_with(2, &format!("{} --wait-for-peers", peers(&[9])));
+        cluster.start_with(3, "-h nameless --wait-for-peers");
+        sleep(ms(600_000));
+        for host in 1..=3 {
+            let lines = hosts_that_logged("use --bootstrap instead");
+            let lines = lines.iter().filter(|it| **it == host).count();
+            assert!((3..10).contains(&lines), ".{host} has logged {lines} lines");
+            cluster.interrupt(host);
+            sleep(ms(100));
+            assert_eq!(cluster.end(host), Some(0));
+        }
+    });
+}
+
+#[test]
+fn a_node_that_does_not_list_itself_waits_for_long_only_if_it_is_told_to() {
+    simulate(1, || {
+        let mut cluster = Cluster::new("");
+        cluster.start_with(2, &peers(&[1]));
+        cluster.start_with(3, &format!("{} --wait-for-peers", peers(&[1])));
+        cluster.start_with(4, "-h late.test --wait-for-peers");
+        sleep(ms(3_500));
+        assert!(cluster.end(2) == Some(3) && has_logged(2, "use --wait-for-peers"));
+        sleep(ms(60_000));
+        set_name("late.test", 1);
+        cluster.start_with(1, "--bootstrap");
+        cluster.settle();
+        assert_eq!(cluster.running(), [1, 3, 4]);
+    });
+}
+
+/// The members put the node on their ring as soon as it answers them, so it must not go on waiting.
+#[test]
+fn a_restarted_node_whose_listed_peers_are_down_joins_the_members_that_call_it() {
+    simulate_seeds(2, |seed| {
+        let choice = ["continue", "stop"][seed as usize % 2];
+        let mut cluster = Cluster::of(5, &format!("--on-split {choice}"));
+        for host in [2, 1] {
+            cluster.kill(host);
+            cluster.settle();
+        }
+        cluster.start_with(1, &peers(&[1, 2]));
+        sleep(ms(5_000));
+        cluster.settle();
+        assert_eq!(cluster.running(), [1, 3, 4, 5]);
         assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
     });
 }
