@@ -125,8 +125,8 @@ pub struct NodeOptions {
     /// Serve a status page, metrics and health checks over HTTP at this address
     ///
     /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
-    /// (for Prometheus), /livez, /readyz and /status.json. All paths are read-only. Without TLS, anyone who
-    /// can connect can read these pages.
+    /// (for Prometheus), /servingz (for load balancers), /livez, /readyz and /status.json. All paths are
+    /// read-only. Without TLS, anyone who can connect can read these pages.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     http: Option<SocketAddr>,
 

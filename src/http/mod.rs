@@ -7,7 +7,8 @@
 //! | `/key.json?KEY` | The position of a key on the ring, its replicas, and the version that each replica has. |
 //! | `/metrics` | This node's metrics, in the format that the `Accept` header asks for. |
 //! | `/livez` | Succeeds whenever the process responds. |
-//! | `/readyz` | Succeeds if the node has joined its cluster and is serving clients. |
+//! | `/servingz` | Succeeds if the node has joined its cluster and is serving clients. It is for load balancers. |
+//! | `/readyz` | Like `/servingz`, but also fails if the node is faulty or has an [alarm](Source::alarm). |
 //!
 //! The interface is read-only and accepts only GET and HEAD requests. The HTTP port is disabled by default. It
 //! uses the same server code and TLS settings as the Thrift port, but has tighter limits
@@ -47,7 +48,8 @@ pub trait Source: Send + Sync {
     }
 
     /// Describes a problem that blocks part of the service's work until an operator fixes it, or returns `None`
-    /// if there is no such problem. While there is an alarm, `/readyz` fails and returns its text.
+    /// if there is no such problem. While there is an alarm, `/readyz` fails and returns its text, but
+    /// `/servingz` still succeeds.
     fn alarm(&self) -> Option<String> {
         None
     }

@@ -19,6 +19,7 @@ use crate::sys::random_bits;
 /// the browser use only the script and the style sheet that carry this string.
 const PAGE: &str = include_str!("page.html");
 
+const OK: &str = "200 OK";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 /// The maximum length in bytes of a key that `/key.json` looks up.
@@ -119,17 +120,12 @@ impl HttpService {
     }
 
     fn answer(&self, request: &Request) -> Answer {
-        const OK: &str = "200 OK";
         let source = &*self.source;
         match request.path.as_str() {
             "/" => page(),
             "/livez" => Answer::new(OK, TEXT, "ok\n"),
-            "/readyz" if is_ready(source) => Answer::new(OK, TEXT, "ready\n"),
-            "/readyz" => {
-                let why =
-                    alarm(source).unwrap_or("the node is joining or leaving the cluster".into());
-                Answer::new(UNAVAILABLE, TEXT, why + "\n")
-            }
+            "/servingz" => health(refusal(source), "serving\n"),
+            "/readyz" => health(problem(source), "ready\n"),
             "/metrics" => {
                 let format = metrics::Format::accepted(&request.accept);
                 Answer::new(OK, format.content_type(), metrics::encode(source, format))
@@ -155,7 +151,7 @@ impl HttpService {
         match answer {
             Some(body) => Answer {
                 body,
-                ..Answer::new("200 OK", JSON, "")
+                ..Answer::new(OK, JSON, "")
             },
             None => Answer::new(
                 UNAVAILABLE,
@@ -182,35 +178,51 @@ fn here(source: &dyn Source) -> Value {
         "at": node.unix_millis(),
         "location": node.location().name(),
         "version": env!("CARGO_PKG_VERSION"),
-        "ready": is_ready(source),
+        "ready": problem(source).is_none(),
         "tls_warnings": node.tls_status().map(|tls| tls.warnings).unwrap_or_default(),
         "members": members.collect::<Vec<_>>(),
         "events": events.collect::<Vec<_>>(),
     })
 }
 
-/// Returns true if the node has joined the cluster, is serving clients, is not leaving, and has no alarm.
-fn is_ready(source: &dyn Source) -> bool {
+/// Returns the reason why clients should not send requests to this node, if there is one.
+fn refusal(source: &dyn Source) -> Option<String> {
     let node = source.node();
-    let is_leaving = node.endpoint().shutdown().is_requested();
-    node.has_joined() && source.is_serving() && !is_leaving && alarm(source).is_none()
+    if node.is_out_of_service() {
+        let fault = node.fault().unwrap_or_default();
+        return Some(format!("this node is out of service: {fault}"));
+    }
+    if !node.has_joined() || node.endpoint().shutdown().is_requested() {
+        return Some("the node is joining or leaving the cluster".into());
+    }
+    if !source.is_serving() {
+        return Some("the node does not serve clients; its status page gives the reason".into());
+    }
+    None
 }
 
-/// Describes the problem that keeps clients away from this node, if there is one.
-fn alarm(source: &dyn Source) -> Option<String> {
+/// Returns the reason why this node is not fully working, if there is one. The node may serve requests anyway.
+fn problem(source: &dyn Source) -> Option<String> {
     let node = source.node();
-    match node.fault() {
-        Some(fault) if node.is_out_of_service() => {
-            Some(format!("this node is out of service: {fault}"))
-        }
-        Some(fault) => Some(format!("this node is faulty: {fault}")),
-        None => source.alarm(),
+    if node.is_out_of_service() {
+        return refusal(source);
+    }
+    let fault = node.fault();
+    let fault = fault.map(|fault| format!("this node is faulty: {fault}"));
+    fault.or_else(|| source.alarm()).or_else(|| refusal(source))
+}
+
+/// Returns the response to a health check, which fails if there is a `failure`.
+fn health(failure: Option<String>, success: &str) -> Answer {
+    match failure {
+        Some(why) => Answer::new(UNAVAILABLE, TEXT, why + "\n"),
+        None => Answer::new(OK, TEXT, success),
     }
 }
 
 fn page() -> Answer {
     let nonce = format!("{:032x}", random_bits());
-    let mut answer = Answer::new("200 OK", HTML, PAGE.replace("NONCE", &nonce));
+    let mut answer = Answer::new(OK, HTML, PAGE.replace("NONCE", &nonce));
     answer.headers = format!(
         "Content-Security-Policy: default-src 'none'; script-src 'nonce-{nonce}'; \
          style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; base-uri 'none'; \

@@ -110,8 +110,10 @@ impl Trial {
             assert_eq!(self.get(host, "/readyz").0, 200);
             assert!(self.get(host, "/metrics").1.contains(&label));
         }
-        let (status, why) = self.get(healthy.len(), "/readyz");
-        assert!(status == 503 && why.contains(reason), "{status} {why}");
+        for check in ["/readyz", "/servingz"] {
+            let (status, why) = self.get(healthy.len(), check);
+            assert!(status == 503 && why.contains(reason), "{status} {why}");
+        }
     }
 
     /// Checks that the repaired node returns by itself, and that no client has seen a wrong value.

@@ -111,10 +111,24 @@ fn a_node_is_alive_before_it_is_ready_and_ready_until_it_leaves() {
     eventually("it answers", SOON, || TcpStream::connect(&at).is_ok());
     assert_eq!(get(&at, "/livez").status, 200);
     assert_eq!(get(&at, "/readyz").status, 503);
+    assert_eq!(get(&at, "/servingz").status, 503);
     let served = NodeProcess::start("storeserver", &[&["--bootstrap"], &HTTP[..]].concat());
     let at = http_of(&served);
     eventually("it is ready", SOON, || get(&at, "/readyz").status == 200);
     assert_eq!(get(&at, "/livez").body, "ok\n");
+    assert_eq!(get(&at, "/servingz").body, "serving\n");
+}
+
+#[test]
+fn a_node_without_a_quorum_asks_for_no_requests() {
+    let mut stores = Stores::start(3, &[&HTTP[..], &["--on-split", "stop"]].concat());
+    let at = http_of(&stores.nodes[0]);
+    assert_eq!(get(&at, "/servingz").status, 200);
+    stores.kill_two(1, 1);
+    eventually("it stops", SOON, || get(&at, "/servingz").status == 503);
+    let why = "the node does not serve clients; its status page gives the reason\n";
+    assert_eq!(get(&at, "/servingz").body, why);
+    assert_eq!(get(&at, "/readyz").body, why);
 }
 
 #[test]
@@ -247,6 +261,7 @@ fn full_memory_is_shown_until_keys_are_deleted() {
     client.put(b"first", &[0; 2_000]).unwrap();
     assert!(client.put(b"second", &[0; 2_000]).is_err());
     assert_eq!(shown(), (Some(1), 503, 1.0));
+    assert_eq!(get(&http, "/servingz").status, 200);
     let verdict = format!("memory full at {}: writes are refused", node.at());
     assert_eq!(get_json(&http, "/status.json")["verdict"], verdict);
     assert!(client.delete(b"first").unwrap());
