@@ -380,6 +380,13 @@ struct NodeStats {
     38: optional i64 node_age,
     /** If the node has missed writes that no running member has, the reason with which it refuses calls. */
     39: optional string outdated,
+    /**
+     * Like `primary_keys`, but also counts the keys whose earlier replicas are all `silent`, so that the sum over
+     * one side of a network partition counts each of its keys once. It is absent if no member is `silent`.
+     */
+    40: optional i64 side_keys,
+    /** True if the node refuses the keys that only `silent` members may hold. */
+    41: optional bool lacks_keys,
 }
 
 /** What one node holds for a key. */

@@ -2272,6 +2272,11 @@ pub struct NodeStats {
   pub node_age: Option<i64>,
   /// If the node has missed writes that no running member has, the reason with which it refuses calls.
   pub outdated: Option<String>,
+  /// Like `primary_keys`, but also counts the keys whose earlier replicas are all `silent`, so that the sum over
+  /// one side of a network partition counts each of its keys once. It is absent if no member is `silent`.
+  pub side_keys: Option<i64>,
+  /// True if the node refuses the keys that only `silent` members may hold.
+  pub lacks_keys: Option<bool>,
 }
 
 impl NodeStats {
@@ -2304,6 +2309,8 @@ impl NodeStats {
       node_id: None,
       node_age: None,
       outdated: None,
+      side_keys: None,
+      lacks_keys: None,
     }
   }
 }
@@ -2338,6 +2345,8 @@ impl TSerializable for NodeStats {
     let mut f_37: Option<i64> = None;
     let mut f_38: Option<i64> = None;
     let mut f_39: Option<String> = None;
+    let mut f_40: Option<i64> = None;
+    let mut f_41: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2490,6 +2499,14 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_string()?;
           f_39 = Some(val);
         },
+        40 => {
+          let val = i_prot.read_i64()?;
+          f_40 = Some(val);
+        },
+        41 => {
+          let val = i_prot.read_bool()?;
+          f_41 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2525,6 +2542,8 @@ impl TSerializable for NodeStats {
       node_id: f_37,
       node_age: f_38,
       outdated: f_39,
+      side_keys: f_40,
+      lacks_keys: f_41,
     };
     Ok(ret)
   }
@@ -2691,6 +2710,16 @@ impl TSerializable for NodeStats {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.side_keys {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 40))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.lacks_keys {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 41))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2726,6 +2755,8 @@ impl Default for NodeStats {
       node_id: Some(0),
       node_age: Some(0),
       outdated: Some("".to_owned()),
+      side_keys: Some(0),
+      lacks_keys: Some(false),
     }
   }
 }

@@ -47,7 +47,8 @@ const STATUSES: &str = cli::client_statuses!(
 ///
 /// `memory full`: some nodes refuse writes because they have reached their --max-memory.
 ///
-/// `split`: some members are unreachable but may still be running, as in a network partition.
+/// `split`: some members are unreachable but may still be running, as in a network partition. The line says
+/// whether the side of the node that was asked still serves, and what to do.
 #[derive(Parser)]
 #[command(name = "storestatus", version, disable_help_flag = true, after_help = STATUSES)]
 struct Options {

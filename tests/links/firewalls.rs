@@ -48,16 +48,14 @@ fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is
             let why = client(node).put(b"probe", b"").unwrap_err().to_string();
             assert!(why.contains("cannot reach a majority"), "{why}");
             let (_, last) = verdict(node);
-            let told = match reject {
-                // The command may still hear from the other side, and then counts its missing members too.
-                Reject::New => "split: ",
-                _ => "split: 3 of 5 members out of reach",
-            };
+            let told = "split: 3 of 5 members out of reach";
             assert!(last.starts_with(told), "{reject:?}: {last}");
-            assert!(
-                last.ends_with("; this side refuses reads and writes"),
-                "{last}"
+            let (one, two, three) = (nodes[2].at(), nodes[3].at(), nodes[4].at());
+            let advice = format!(
+                "; this side refuses reads and writes; restart or reconnect {one}, {two}, {three}, or use \
+                 storestatus --declare-gone if they will not return with their data"
             );
+            assert!(last.ends_with(&advice), "{reject:?}: {last}");
         }
         hosts.heal_all();
         settle(&nodes);

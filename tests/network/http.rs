@@ -132,6 +132,26 @@ fn a_node_without_a_quorum_asks_for_no_requests() {
 }
 
 #[test]
+fn the_nodes_of_a_side_without_a_quorum_count_each_of_their_keys_once() {
+    let mut stores = Stores::start(5, &["--on-split", "stop", "--replicas", "4"]);
+    let client = StoreClient::new(stores.nodes[0].location.clone());
+    for number in 0..200 {
+        client.put(format!("key{number}").as_bytes(), b"").unwrap();
+    }
+    // Each key has four replicas, so the two survivors hold every key, but neither holds all of them.
+    common::kill_at_once(&mut stores.nodes[2..]);
+    let mut status = Value::Null;
+    eventually("both miss the others", SOON, || {
+        status = store_status(&stores.nodes[0]);
+        let misses_all = |node: &Value| node["out_of_reach"][2].is_string();
+        let nodes = status["nodes"].as_array().unwrap();
+        nodes.iter().all(misses_all)
+    });
+    assert_eq!(status["keys"], 200, "{status:#}");
+    assert_eq!(status["nodes"][0]["state"], "no quorum");
+}
+
+#[test]
 fn nothing_but_get_and_head_is_answered_and_unknown_paths_are_not_found() {
     let node = NodeProcess::start("storeserver", &[&["--bootstrap"], &HTTP[..]].concat());
     let at = http_of(&node);

@@ -1,5 +1,8 @@
 //! Formats rows of text as a table with aligned columns.
 
+/// The maximum number of names in a [`list`].
+const MAX_NAMED: usize = 5;
+
 /// Formats the column headings and the rows as a table.
 ///
 /// Each heading starts with `<` for a left-aligned column or `>` for a right-aligned column. A column is as wide
@@ -35,6 +38,14 @@ pub fn cell(value: Option<impl ToString>) -> String {
 /// Formats a fraction between 0 and 1 as a percentage.
 pub fn percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
+}
+
+/// Lists the first few names, followed by the number of names that were omitted.
+pub fn list(names: &[&str]) -> String {
+    match names.split_at_checked(MAX_NAMED) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 #[cfg(test)]

@@ -122,6 +122,12 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let mut ages = store.view.node.out_of_reach();
     ages.retain(|(member, _)| !faults.contains_key(member));
     let silent_for = ages.iter().map(|(_, age)| *age).max();
+    // A member that is out of service serves nobody, so it is no side of a partition even if this node needs it.
+    let (needed, silent): (BTreeSet<Location>, BTreeSet<Location>) = out_of_reach(store)
+        .into_iter()
+        .partition(|member| faults.contains_key(member));
+    let stalled_by: BTreeSet<Location> = needed.into_iter().chain(store.peers.stalling()).collect();
+    let has_awaited_keys = !store.view.rebalance().awaited().is_empty();
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     wire::NodeStats {
@@ -134,7 +140,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         keys_received: Some(store.puller.received.load(Relaxed) as i64),
         placement_id: Some(routing.current().id() as i64),
         server: Some(store.view.node.endpoint().server().stats()),
-        silent: Some(out_of_reach(store).iter().map(Into::into).collect()),
+        silent: Some(silent.iter().map(Into::into).collect()),
         silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
         superseded: Some(store.losses.total() as i64),
         cut_links: Some(store.view.node.cut_links().iter().map(Into::into).collect()),
@@ -150,7 +156,9 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         ),
         fault: store.view.node.fault(),
         outdated: store.guard.outdated_reason(),
-        stalled_by: Some(store.peers.stalling().iter().map(Into::into).collect()),
+        side_keys: (count_primary && !silent.is_empty()).then(|| side_keys(store, &silent) as i64),
+        lacks_keys: Some(has_awaited_keys || store.guard.hidden.check_all_keys().is_err()),
+        stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),
         node_id: store.restart.claim().map(Claim::id),
@@ -172,6 +180,20 @@ fn primary_keys(store: &Store) -> usize {
     let (current, me) = (routing.current(), routing.me());
     let is_primary = |point| current.is_primary(me, Key { bytes: b"", point });
     store.storage.table.count(is_primary)
+}
+
+/// Counts the keys with a value for which this node is the first replica that is not `silent`. Without a quorum the
+/// placement cannot change, so the primaries of the other keys are still the silent members.
+fn side_keys(store: &Store, silent: &BTreeSet<Location>) -> usize {
+    let routing = store.view.routing();
+    let replicas = routing.replicas().unwrap_or(1);
+    let is_first = |point| {
+        let mut owners = routing
+            .current()
+            .owners(Key { bytes: b"", point }, replicas);
+        owners.find(|owner| !silent.contains(&owner.location)) == Some(routing.me())
+    };
+    store.storage.table.count(is_first)
 }
 
 /// Returns the members that may be on the other side of a network partition, or that this node is waiting for.

@@ -32,7 +32,8 @@ pub struct StoreStatus {
     pub network: Option<String>,
     /// All nodes on the ring, sorted by location.
     pub nodes: Vec<NodeStatus>,
-    /// The members that are down but have not been forgotten yet.
+    /// The members that the node that was asked counts as down or cannot reach, and has not forgotten yet. Such a
+    /// member can also be on the ring for a while, and may answer this host.
     pub down: Vec<Location>,
     /// Keys copied per second, if the store is not settled.
     pub keys_per_second: Option<f64>,
@@ -151,14 +152,36 @@ impl StoreStatus {
     }
 
     fn is_whole(&self) -> bool {
-        self.is_settled() && self.silent().is_empty()
+        self.is_settled() && self.silent().is_empty() && self.stalling().is_empty()
     }
 
-    /// Returns the unreachable members. They count as down, but may still be running on the other side of a
-    /// network partition.
+    /// Returns the members that any node cannot reach. They count as down, but may still be running on the other
+    /// side of a network partition. A member that is out of service is not among them.
     pub fn silent(&self) -> BTreeSet<String> {
-        let names = |node: &NodeStatus| node.names(|stats| &stats.silent);
-        self.nodes.iter().flat_map(names).collect()
+        let out_of_service = self.out_of_service();
+        let silent = self.nodes.iter().flat_map(NodeStatus::silent);
+        silent
+            .filter(|member| !out_of_service.contains_key(member))
+            .collect()
+    }
+
+    /// Returns the silent members that the node that was asked cannot reach. If this host reaches both sides of a
+    /// partition, [`silent`](StoreStatus::silent) holds the members of both.
+    fn other_side(&self) -> BTreeSet<String> {
+        let mut silent = self.silent();
+        silent.retain(|member| self.is_down(member));
+        silent
+    }
+
+    /// Returns the store nodes that are on the side of the node that was asked.
+    fn this_side(&self) -> impl Iterator<Item = &NodeStatus> {
+        let other_side = self.other_side();
+        self.store_nodes()
+            .filter(move |node| !other_side.contains(node.location.name()))
+    }
+
+    fn is_down(&self, member: &str) -> bool {
+        self.down.iter().any(|down| down.name() == member)
     }
 
     /// Returns the members that the other nodes are waiting for while the whole cluster restarts from disk.
@@ -173,8 +196,9 @@ impl StoreStatus {
         let reported = self
             .stats()
             .filter_map(|stats| stats.out_of_service.as_ref());
-        let is_down = |member: &String| self.down.iter().any(|down| down.name() == member);
-        let faults = reported.flatten().filter(|(member, _)| is_down(member));
+        let faults = reported
+            .flatten()
+            .filter(|(member, _)| self.is_down(member));
         faults
             .map(|(member, fault)| (member.clone(), printable(fault)))
             .collect()
@@ -183,7 +207,11 @@ impl StoreStatus {
     /// Returns the members that are currently holding up the writes of other nodes.
     pub fn stalling(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.stalled_by);
-        self.nodes.iter().flat_map(names).collect()
+        // A node of an older release reports a member that is out of service as silent if it waits for the member.
+        let out_of_service = self.out_of_service();
+        let silent = self.nodes.iter().flat_map(NodeStatus::silent);
+        let needed = silent.filter(|member| out_of_service.contains_key(member));
+        self.nodes.iter().flat_map(names).chain(needed).collect()
     }
 
     /// Returns the nodes that refuse to store values because their disks are full.
@@ -201,12 +229,20 @@ impl StoreStatus {
         full.map(|node| node.location.name()).collect()
     }
 
-    /// Returns the number of keys in the store, which may be an [estimate](StoreStatus::are_keys_estimated).
+    /// Returns the number of keys in the store, which may be an [estimate](StoreStatus::are_keys_estimated). In a
+    /// network partition, these are the keys on the side of the node that was asked.
     pub fn keys(&self) -> u64 {
-        match self.has_each_all_keys() {
-            true => self.copies() / self.copies_of_each().max(1),
-            false => self.sum(|stats| stats.primary_keys),
+        if self.has_each_all_keys() {
+            return self.copies() / self.copies_of_each().max(1);
         }
+        if self.is_whole() {
+            return self.sum(|stats| stats.primary_keys);
+        }
+        let side = || self.this_side().filter_map(|node| node.stats.as_ref());
+        let counts = side().filter_map(|stats| stats.side_keys.or(stats.primary_keys));
+        // The counts leave out keys whose primary did not answer, or has no placement yet.
+        let fullest = side().filter_map(|stats| stats.keys).fold(0, i64::max);
+        counts.sum::<i64>().max(fullest) as u64
     }
 
     /// Returns true if the number of keys is an estimate. That has two possible causes. A node with many keys only
@@ -281,6 +317,10 @@ impl StoreStatus {
 }
 
 impl NodeStatus {
+    fn silent(&self) -> Vec<String> {
+        self.names(|stats| &stats.silent)
+    }
+
     fn full_disk(&self) -> Option<&str> {
         self.reason(|stats| &stats.full_disk)
     }
@@ -354,8 +394,18 @@ fn ask(dialer: &Dialer, peer: &Location) -> Result<StoreStatus, Error> {
     });
     nodes.sort_by(|one, other| one.location.cmp(&other.location));
     let down = members.filter(|member| member.status == Status::Down);
+    let mut down: BTreeSet<Location> = down.map(|member| member.location.clone()).collect();
+    // The peer may have been called by another name than its own.
+    let asked = gossip.as_ref().map_or(peer, |gossip| &gossip.sender);
+    // A node can wait for a member that its gossip still lists as alive, or does not list at all. It can also wait
+    // for the previous process at its own address, which does not make the node itself unreachable.
+    let own = nodes.iter().find(|node| node.location == *asked);
+    let silent = own.and_then(|node| node.stats.as_ref()?.silent.as_ref());
+    let silent = silent.into_iter().flatten();
+    let silent = silent.filter_map(|member| Location::try_from(member).ok());
+    down.extend(silent.filter(|member| member != asked));
     Ok(StoreStatus {
-        down: down.map(|member| member.location.clone()).collect(),
+        down: Vec::from_iter(down),
         network: gossip.as_ref().map(|gossip| gossip.network.to_string()),
         nodes,
         keys_per_second: None,

@@ -6,11 +6,8 @@ use serde_json::{Value, json};
 
 use super::{Agreement, MemberStatus, NetworkStatus};
 use crate::membership::Member;
-use crate::node::status::table::{cell, percent, table};
+use crate::node::status::table::{cell, list, percent, table};
 use crate::plural::counted;
-
-/// The maximum number of members that the summary names for each kind of problem.
-const MAX_NAMED: usize = 5;
 
 /// The columns of the table, with their alignments.
 const HEADS: [&str; 7] = [
@@ -125,14 +122,6 @@ fn age(millis: i64) -> String {
         120..7_200 => format!("{} min", seconds / 60),
         7_200..172_800 => format!("{} h", seconds / 3_600),
         _ => format!("{} d", seconds / 86_400),
-    }
-}
-
-/// Lists the first few names, followed by the number of names that were omitted.
-fn list(names: &[&str]) -> String {
-    match names.split_at_checked(MAX_NAMED) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
     }
 }
 

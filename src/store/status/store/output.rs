@@ -1,14 +1,12 @@
 //! Formats the status of a store as a text table or as JSON.
 
-use std::collections::BTreeSet;
-
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::{NodeStatus, StoreStatus, printable};
 use crate::diststore::{NodeStats, Phase, ServerStats};
 use crate::location::Location;
-use crate::node::status::table::{cell, percent, table};
+use crate::node::status::table::{cell, list, percent, table};
 use crate::plural::counted;
 use crate::rpc::stats::close_counts;
 
@@ -31,7 +29,9 @@ impl StoreStatus {
     /// individual nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
         let out_of_service = self.out_of_service();
-        let down = self.down.iter().map(|location| {
+        let has_row = |member: &Location| self.nodes.iter().any(|node| node.location == *member);
+        let down = self.down.iter().filter(|member| !has_row(member));
+        let down = down.map(|location| {
             let is_out = out_of_service.contains_key(location.name());
             let state = if is_out { "out of service" } else { "down" };
             let mut cells = ["-"; 10].map(str::to_owned);
@@ -84,9 +84,8 @@ impl StoreStatus {
         if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
             return format!("outdated: {}", printable(reason));
         }
-        let out_of_reach = self.silent();
-        if !out_of_reach.is_empty() {
-            return self.split(&out_of_reach);
+        if let Some(split) = self.split().or_else(|| self.split_elsewhere()) {
+            return split;
         }
         if without_reply > 0 {
             let all = counted(all, "node");
@@ -151,22 +150,48 @@ impl StoreStatus {
         }
     }
 
-    fn split(&self, silent: &BTreeSet<String>) -> String {
-        let longest = self.stats().filter_map(|stats| stats.silent_for).max();
+    /// Describes the side of the node that was asked, if that node cannot reach some members.
+    fn split(&self) -> Option<String> {
+        let other_side = self.other_side();
+        let names: Vec<&str> = other_side.iter().map(String::as_str).collect();
+        let condition = match names.len() {
+            0 => return None,
+            1 => "it will not return with its data",
+            _ => "they will not return with their data",
+        };
+        let side = || self.this_side().filter_map(|node| node.stats.as_ref());
+        let longest = side().filter_map(|stats| stats.silent_for).max();
         let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
         let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
-        let is_stopped = self.stats().any(|stats| stats.is_stopped == Some(true));
-        let stopped = if is_stopped {
-            "; this side refuses reads and writes"
+        let serves =
+            |stats: &NodeStats| stats.serving == Some(true) && stats.is_stopped != Some(true);
+        let service = if !side().any(serves) {
+            "refuses reads and writes"
+        } else if side().any(|stats| stats.lacks_keys == Some(true)) {
+            "serves, but refuses keys that it may lack"
         } else {
-            ""
+            "serves reads and writes"
         };
-        // A member that one node cannot reach may still be on the ring of the node that was asked.
-        let others = self
-            .store_nodes()
-            .filter(|node| !silent.contains(node.location.name()));
-        let (out_of_reach, all) = (silent.len(), silent.len() + others.count());
-        format!("split: {out_of_reach} of {all} members out of reach since {since}{stopped}")
+        let (count, all) = (names.len(), names.len() + self.this_side().count());
+        Some(format!(
+            "split: {count} of {all} members out of reach since {since}; this side {service}; restart or \
+             reconnect {}, or use storestatus --declare-gone if {condition}",
+            list(&names)
+        ))
+    }
+
+    /// Names a node that cannot reach some members, for the case that the node that was asked reaches them all.
+    fn split_elsewhere(&self) -> Option<String> {
+        let silent = self.silent();
+        self.nodes.iter().find_map(|node| {
+            let at = &node.location;
+            // A node that has restarted without its data can wait for the previous process at its own address.
+            let is_missed = |member: &String| silent.contains(member) && member != at.name();
+            let missed = node.silent().into_iter().find(is_missed)?;
+            Some(format!(
+                "split: {at} cannot reach {missed}; run storestatus -h {at} for details"
+            ))
+        })
     }
 }
 
@@ -179,8 +204,11 @@ impl NodeStatus {
                 "no answer"
             };
         };
+        // A node that is joining a healthy cluster has no lease either, but it misses no member.
+        let is_joining = stats.serving != Some(true) && self.silent().is_empty();
         match stats.phase {
             _ if stats.missing.iter().flatten().count() > 0 => "waiting",
+            _ if stats.is_stopped == Some(true) && !is_joining => "no quorum",
             _ if stats.serving != Some(true) => "joining",
             Some(Phase::SETTLED) => "settled",
             Some(Phase::SWITCHED) => "switched",
@@ -218,7 +246,7 @@ impl NodeStatus {
             "placement_id": placement_id.map(|id| format!("{id:016x}")),
             "keys_received": self.stat(|stats| stats.keys_received),
             "missing": self.names(|stats| &stats.missing),
-            "out_of_reach": self.names(|stats| &stats.silent),
+            "out_of_reach": self.silent(),
             "full_disk": self.full_disk(),
             "full_memory": self.full_memory(),
             "fault": self.fault(),
@@ -318,6 +346,7 @@ mod tests {
         let stats = NodeStats {
             keys: Some(keys),
             primary_keys: Some(100),
+            side_keys: None,
             replicas: Some(2),
             phase: Some(phase),
             serving: Some(true),
@@ -356,13 +385,77 @@ mod tests {
         }
     }
 
+    fn locations(ports: &[u16]) -> Vec<Location> {
+        let location = |port: &u16| Location::new("10.0.0.1", *port).unwrap();
+        ports.iter().map(location).collect()
+    }
+
+    /// Returns a node that cannot reach the members at the ports `silent`.
+    fn missing(port: u16, silent: &[u16]) -> NodeStatus {
+        let mut node = node(port, Phase::SETTLED, 100);
+        let silent = locations(silent).iter().map(Into::into).collect();
+        node.stats.as_mut().unwrap().silent = Some(silent);
+        node
+    }
+
     #[test]
     fn a_member_that_is_both_on_the_ring_and_out_of_reach_is_counted_once() {
-        let mut nodes = Vec::from([1, 2, 3].map(|port| node(port, Phase::SETTLED, 0)));
-        let silent = vec![(&nodes[1].location).into()];
-        nodes[0].stats.as_mut().unwrap().silent = Some(silent);
-        let verdict = status(nodes).verdict();
+        let mut status = status(vec![missing(1, &[2]), missing(2, &[]), missing(3, &[])]);
+        status.down = locations(&[2]);
+        let verdict = status.verdict();
         assert!(verdict.starts_with("split: 1 of 3 members"), "{verdict}");
+        let table = status.table();
+        let rows = table.lines().filter(|row| row.starts_with("10.0.0.1:2  "));
+        assert_eq!(rows.count(), 1, "{table}");
+    }
+
+    #[test]
+    fn when_both_sides_answer_the_verdict_describes_the_side_of_the_node_that_was_asked() {
+        let mut status = status(vec![
+            missing(1, &[2, 3]),
+            missing(2, &[1]),
+            missing(3, &[1]),
+        ]);
+        status.nodes[0].stats.as_mut().unwrap().is_stopped = Some(true);
+        for (down, count, service, keys) in [
+            (&[2, 3][..], "split: 2 of 3", "this side refuses", 100),
+            (&[1][..], "split: 1 of 3", "this side serves", 200),
+        ] {
+            status.down = locations(down);
+            let verdict = status.verdict();
+            assert!(verdict.starts_with(count), "{verdict}");
+            assert!(verdict.contains(service), "{verdict}");
+            assert_eq!(status.keys(), keys);
+        }
+    }
+
+    #[test]
+    fn a_split_that_only_another_node_sees_is_told_in_its_name() {
+        let status = status(vec![missing(1, &[1]), missing(2, &[1])]);
+        assert_eq!(
+            status.verdict(),
+            "split: 10.0.0.1:2 cannot reach 10.0.0.1:1; run storestatus -h 10.0.0.1:2 for details"
+        );
+        assert!(!status.is_safe());
+    }
+
+    #[test]
+    fn a_member_that_is_out_of_service_is_no_side_of_a_split() {
+        let mut status = status(vec![missing(1, &[3]), missing(2, &[])]);
+        status.down = locations(&[3]);
+        let fault = ("10.0.0.1:3".to_owned(), "it is slow".to_owned());
+        status.nodes[1].stats.as_mut().unwrap().out_of_service = Some([fault].into());
+        assert_eq!(
+            status.verdict(),
+            "degraded: writes are waiting for 10.0.0.1:3"
+        );
+        assert!(status.silent().is_empty() && !status.is_safe());
+    }
+
+    #[test]
+    fn the_store_has_at_least_the_keys_that_one_node_holds() {
+        let status = status(vec![node(1, Phase::DRAINED, 300)]);
+        assert_eq!(status.keys(), 300);
     }
 
     #[test]
@@ -404,8 +497,14 @@ mod tests {
         stats.cut_links = other(2);
         stats.superseded = Some(7);
         let mut status = status(nodes);
-        let split = "split: 1 of 3 members out of reach since 2024-02-29T12:33:55Z";
-        assert_eq!(status.verdict(), split);
+        status.down = locations(&[3]);
+        let split = |service| {
+            format!(
+                "split: 1 of 3 members out of reach since 2024-02-29T12:33:55Z; this side {service}; restart \
+                 or reconnect 10.0.0.1:3, or use storestatus --declare-gone if it will not return with its data"
+            )
+        };
+        assert_eq!(status.verdict(), split("serves reads and writes"));
         assert!(!status.is_safe());
         let table = status.table();
         assert!(
@@ -413,11 +512,11 @@ mod tests {
             "{table}"
         );
         assert!(table.contains("10.0.0.1:1: 7 keys lost a value"), "{table}");
-        status.nodes[1].stats.as_mut().unwrap().is_stopped = Some(true);
-        assert_eq!(
-            status.verdict(),
-            split.to_owned() + "; this side refuses reads and writes"
-        );
+        for node in &mut status.nodes {
+            node.stats.as_mut().unwrap().is_stopped = Some(true);
+        }
+        assert_eq!(status.verdict(), split("refuses reads and writes"));
+        assert_eq!(status.json()["nodes"][0]["state"], "no quorum");
     }
 
     #[test]

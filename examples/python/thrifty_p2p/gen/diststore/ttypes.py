@@ -646,6 +646,9 @@ class NodeStats(TBase):
      - node_id: The random id in the node's data directory, if it has one. A copy of the directory has the same id.
      - node_age: For how long this process has used `node_id`, in milliseconds. Of two processes, the older one stays.
      - outdated: If the node has missed writes that no running member has, the reason with which it refuses calls.
+     - side_keys: Like `primary_keys`, but also counts the keys whose earlier replicas are all `silent`, so that the sum over
+    one side of a network partition counts each of its keys once. It is absent if no member is `silent`.
+     - lacks_keys: True if the node refuses the keys that only `silent` members may hold.
 
     """
 
@@ -677,10 +680,12 @@ class NodeStats(TBase):
         'node_id',
         'node_age',
         'outdated',
+        'side_keys',
+        'lacks_keys',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -708,6 +713,8 @@ class NodeStats(TBase):
         self.node_id = node_id
         self.node_age = node_age
         self.outdated = outdated
+        self.side_keys = side_keys
+        self.lacks_keys = lacks_keys
 
 
 class HeldCopy(TBase):
@@ -1697,6 +1704,8 @@ NodeStats.thrift_spec = (
     (37, TType.I64, 'node_id', None, None, ),  # 37
     (38, TType.I64, 'node_age', None, None, ),  # 38
     (39, TType.STRING, 'outdated', 'UTF8', None, ),  # 39
+    (40, TType.I64, 'side_keys', None, None, ),  # 40
+    (41, TType.BOOL, 'lacks_keys', None, None, ),  # 41
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
