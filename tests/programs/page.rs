@@ -245,6 +245,31 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     keep_small_picture();
 }
 
+#[test]
+fn the_page_of_a_node_without_a_quorum_shows_its_keys_and_the_dead_members() {
+    let mut stores = Stores::start(3, &[&HTTP[..], &["--on-split", "stop"]].concat());
+    let Some(mut browser) = Browser::open(&stores.nodes[0]) else {
+        return;
+    };
+    let client = StoreClient::new(stores.nodes[0].location.clone());
+    for number in 0..200 {
+        client.put(format!("key{number}").as_bytes(), b"").unwrap();
+    }
+    let now = Instant::now;
+    browser.sees(&text("settled, 3 copies"), now(), SOON);
+
+    stores.kill_two(1, 1);
+    let states = "[...document.querySelectorAll('#nodes [data-title=State]')]\
+        .map(cell => cell.innerText).sort().join() === 'down,down,no quorum'";
+    browser.sees(states, now(), SOON);
+    browser.sees(&text("this side refuses reads and writes"), now(), SOON);
+    browser.sees(&text("No keys move without a quorum."), now(), SOON);
+    let keys = browser.eval("document.querySelector('#figures dd').innerText");
+    assert_eq!(keys, "≈ 200 200 copies");
+    browser.picture("no-quorum.png", 1600, 1400, false, 1.0);
+    browser.check(&stores.nodes[0]);
+}
+
 /// The README's picture is small and, if that is wanted, replaced.
 fn keep_small_picture() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
