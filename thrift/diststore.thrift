@@ -743,7 +743,7 @@ struct Report {
     17: optional bool grants_covered,
     /** True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker. */
     18: optional bool is_out_of_service,
-    /** True if the sender has keys of the store, in memory or in its data directory. */
+    /** True if the sender does not use consensus, and has keys of the store and enough members to serve them. */
     19: optional bool holds_store,
 }
 

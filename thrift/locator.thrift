@@ -72,8 +72,10 @@ struct Gossip {
      * through which the sender is trying to join. Other nodes do not join through such a sender. */
     7: optional Location joins,
     /** In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
-     * member is either the caller or the sender of the reply. */
+     * member is the sender of the reply. Version 0.1.1 may also name the caller. */
     8: optional Location review,
+    /** In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`). */
+    9: optional string verdict,
 }
 
 /** The kinds of membership events that `events` returns, as seen by the node that was called. */

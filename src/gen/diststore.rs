@@ -5949,7 +5949,7 @@ pub struct Report {
   pub grants_covered: Option<bool>,
   /// True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
   pub is_out_of_service: Option<bool>,
-  /// True if the sender has keys of the store, in memory or in its data directory.
+  /// True if the sender does not use consensus, and has keys of the store and enough members to serve them.
   pub holds_store: Option<bool>,
 }
 

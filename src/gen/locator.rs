@@ -518,8 +518,10 @@ pub struct Gossip {
   /// through which the sender is trying to join. Other nodes do not join through such a sender.
   pub joins: Option<Location>,
   /// In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
-  /// member is either the caller or the sender of the reply.
+  /// member is the sender of the reply. Version 0.1.1 may also name the caller.
   pub review: Option<Location>,
+  /// In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
+  pub verdict: Option<String>,
 }
 
 impl Gossip {
@@ -533,6 +535,7 @@ impl Gossip {
       learned: learned.into(),
       joins: joins.into(),
       review: None,
+      verdict: None,
     }
   }
 }
@@ -548,6 +551,7 @@ impl TSerializable for Gossip {
     let mut f_6: Option<bool> = Some(false);
     let mut f_7: Option<Location> = None;
     let mut f_8: Option<Location> = None;
+    let mut f_9: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -593,6 +597,10 @@ impl TSerializable for Gossip {
           let val = Location::read_from_in_protocol(i_prot)?;
           f_8 = Some(val);
         },
+        9 => {
+          let val = i_prot.read_string()?;
+          f_9 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -609,6 +617,7 @@ impl TSerializable for Gossip {
       learned: f_6,
       joins: f_7,
       review: f_8,
+      verdict: f_9,
     };
     Ok(ret)
   }
@@ -659,6 +668,11 @@ impl TSerializable for Gossip {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.verdict {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 9))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -675,6 +689,7 @@ impl Default for Gossip {
       learned: Some(false),
       joins: None,
       review: None,
+      verdict: Some("".to_owned()),
     }
   }
 }

@@ -79,9 +79,9 @@ pub const REFUSED_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const URGENT_REFUSED_SUSPECT_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The time from SUSPECT to DOWN if the connection was refused, but nothing else shows that the process has exited.
-/// A firewall may block the calls in one direction. The next call in the other direction then reveals the suspicion,
-/// and the member refutes it before anybody continues without it.
-pub(crate) const REJECTED_SUSPECT_TIMEOUT: Duration = ONE_WAY_TIME;
+/// A firewall may block the calls to the member. In this time the member either calls another node, learns of the
+/// suspicion and refutes it, or it is isolated and stops serving.
+pub(crate) const REJECTED_SUSPECT_TIMEOUT: Duration = ISOLATED_AFTER;
 
 /// The time from SUSPECT to DOWN if there was no reply. It is longer than the pauses of a process on a
 /// busy machine, and is multiplied by this node's patience.
@@ -96,7 +96,8 @@ pub const URGENT_SUSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 const _: () = assert!(URGENT_SUSPECT_TIMEOUT.as_millis() >= ISOLATED_AFTER.as_millis());
 
 /// The largest factor by which a node that seems slow itself lengthens its timeouts. A suspect then gets 16 s. If the
-/// cause is this node's own link, the others take it out of service in that time. It would otherwise go on without them.
+/// cause is this node's own link, the others take it out of service in that time. It would otherwise go on without
+/// them.
 pub(crate) const MAX_PATIENCE: u32 = 4;
 
 /// How long a late reply counts towards the local health. A node probes several members in this time.

@@ -155,6 +155,8 @@ pub struct Membership {
     last_push_pull: Option<Duration>,
     /// The time at which this process started or last resumed after a pause.
     running_since: Duration,
+    /// The length of that pause.
+    last_pause: Duration,
     leaving_since: Option<Duration>,
     /// Events that the driver has not taken yet.
     pending_events: Vec<Event>,
@@ -222,6 +224,7 @@ impl Membership {
             reconnect_at: now.monotonic,
             last_push_pull: None,
             running_since: now.monotonic,
+            last_pause: Duration::ZERO,
             leaving_since: None,
             pending_events: Vec::new(),
             has_quiet_change: false,

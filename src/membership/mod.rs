@@ -27,7 +27,7 @@
 //! | left | The member announced that it is leaving. | |
 //! | down | The member did not reply and did not refute the suspicion. It is either out of reach or has exited. | |
 //! | out of reach | The member is down, but may be running on the other side of a network partition. | |
-//! | silent | The member is out of reach, and has not announced that it is out of service, so it may be serving. | `silent` |
+//! | silent | The member is out of reach and not out of service, so it may be serving. | `silent` |
 //! | exited | There is proof that the member's process is not running (see `core/failure_detector`). | `exited`, `has_ended` |
 //! | gone | The member has left, is down, or was dropped by the other members or by an operator. | `gave_up` |
 //! | isolated | This node has not heard from any member for two seconds. A node only says this about itself. | |
@@ -61,7 +61,7 @@
 //! 3. If the indirect probe fails, the caller marks the member SUSPECT, and this spreads as a rumor.
 //!    The suspect stays on all rings. On average, eight of the nodes that learn of the suspicion send
 //!    it to the suspect, so that the suspect can refute it.
-//! 4. Without a refutation, the suspect is marked DOWN and removed from the ring after at most 1.5 s (refused)
+//! 4. Without a refutation, the suspect is marked DOWN and removed from the ring after 1 or 2 s (refused)
 //!    or 4 s (no reply). This also spreads as a rumor. A node that seems slow itself waits up to four
 //!    times as long for a suspect that does not reply (see `core/local_health`).
 //! 5. The DOWN record is kept for a day as a tombstone, and the location is called occasionally. If the

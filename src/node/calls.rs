@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::Node;
+use super::{Node, hangups};
 use crate::error::Error;
 use crate::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::membership::{Failure, Gossip, config};
 use crate::rpc::dialer::{Input, Output, Timeouts};
+use crate::rpc::message::client_protocols;
 use crate::rpc::tunnel;
 
 /// How long one attempt to check a peer may take.
@@ -35,10 +36,34 @@ impl Node {
             .call_with_timeouts(timeouts, LocatorSyncClient::new, peer, body)
     }
 
+    /// Works like [`call`](Node::call), but keeps the connection open if it is needed to notice the peer's exit. The
+    /// call must be one that a legacy node fails, because such a node serves only one connection at a time.
+    pub(super) fn call_and_watch<T>(
+        &self,
+        timeout: Duration,
+        peer: &Location,
+        body: impl FnOnce(&mut Peer) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
+        let timeouts = Timeouts {
+            connect: timeout,
+            reply: timeout,
+        };
+        let stream = self.dialer().open(timeouts, peer)?;
+        let (input, output) = client_protocols(stream.clone(), timeout);
+        let reply = body(&mut Peer::new(input, output)).map_err(|e| Error::of_call(peer, e))?;
+        let (shared, ring) = (&self.shared, self.ring());
+        let has_better_sign =
+            shared.requires_proof.load(Relaxed) || shared.local_peers.is_local(peer);
+        if ring.contains(peer) && ring.len() <= hangups::MAX_MEMBERS && !has_better_sign {
+            shared.hangups.watch(peer, stream);
+        }
+        Ok(reply)
+    }
+
     /// Classifies a failed call for the failure detector.
     ///
     /// A closed connection does not count as a refusal, because a server that is short of threads closes connections
-    /// but may still answer other callers. A refusal suggests an exit only if the peer has also closed a connection,
+    /// but may still answer other callers. A refusal suggests an exit only if the peer has also hung up,
     /// which a firewall does not do. If the node requires proof of an exit, nothing less counts.
     pub(super) fn failure_of(&self, peer: &Location, error: &Error) -> Failure {
         if error.is_unknown_method() {
@@ -49,7 +74,7 @@ impl Node {
             Failure::Refused
         } else if self.shared.requires_proof.load(Relaxed) {
             Failure::NoReply
-        } else if self.dialer().hangups().is_recent(peer) {
+        } else if self.shared.hangups.has_hung_up(peer) {
             Failure::Refused
         } else {
             Failure::Rejected

@@ -53,6 +53,7 @@ impl Node {
         self.shared.changed.notify_all();
         self.shared.event_added.notify_all();
         self.shared.activity.history.stop();
+        self.shared.hangups.retain(|_| false);
         let threads = std::mem::take(&mut *self.shared.threads.lock());
         for thread in threads {
             if thread.join().is_err() {
@@ -161,7 +162,7 @@ impl Node {
                 activity.add_sent(&gossip);
                 let reply = client.exchange(gossip)?;
                 activity.add_received(&reply);
-                *news = HealthNews::of(&reply);
+                *news = HealthNews::of_reply(&reply);
                 Ok(Reply::Gossip(Gossip::try_from(reply)?))
             }
             Request::PingReq(target) => client.ping_req(target.into()).map(Reply::PingReq),
@@ -179,7 +180,10 @@ impl Node {
                 Ok(Reply::Done)
             }
         };
-        let outcome = agreed.and_then(|()| self.call(timeout, peer, request));
+        let outcome = agreed.and_then(|()| match action.request {
+            Request::Exchange(_) => self.call_and_watch(timeout, peer, request),
+            _ => self.call(timeout, peer, request),
+        });
         if let Err(Error::Io(e)) = &outcome {
             warn!("skipped a call to {peer} because of a local error: {e}");
             return None;

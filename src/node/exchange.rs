@@ -23,7 +23,8 @@ impl Node {
         let reply = self.decide(|membership, now| membership.on_exchange(now, gossip));
         self.act_on(news);
         let reply = locator::Gossip {
-            review: self.review_hint_for(&sender).as_ref().map(Into::into),
+            review: self.review_hint().map(Into::into),
+            verdict: self.verdict_for(&sender),
             ..self.encode_gossip(&reply)
         };
         activity.add_sent(&reply);

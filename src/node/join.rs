@@ -156,6 +156,7 @@ impl Node {
         if self.clock().source == TimeSource::HOST {
             self.establish_time();
         }
+        self.enter_service();
         let mut state = self.shared.state.lock();
         state.doubts_time = true;
         (state.joins, state.has_joined) = (None, true);

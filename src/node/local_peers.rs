@@ -53,6 +53,14 @@ impl LocalPeers {
         }
     }
 
+    /// Returns true if the member's process runs or ran on this host.
+    pub fn is_local(&self, location: &Location) -> bool {
+        let peers = self.peers.lock();
+        peers
+            .get(location)
+            .is_some_and(|(_, socket)| socket.is_some())
+    }
+
     /// Returns the generation of the member's process if that process ran on this host and has exited.
     pub fn ended(&self, location: &Location) -> Option<i64> {
         let peers = self.peers.lock();

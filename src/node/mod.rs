@@ -25,6 +25,7 @@ mod clock;
 mod driver;
 mod events;
 mod exchange;
+mod hangups;
 mod health;
 mod history;
 mod join;
@@ -45,6 +46,7 @@ use self::shared::{Shared, State};
 use crate::endpoint::{BindOptions, Endpoint};
 use crate::error::Error;
 use crate::location::Location;
+use crate::membership::config::MAX_PATIENCE;
 use crate::membership::{Member, Membership, Now, Status};
 use crate::rendezvous::Rendezvous;
 use crate::rpc::dialer::Dialer;
@@ -250,14 +252,18 @@ impl Node {
         })
     }
 
-    /// Returns the members that are out of reach and may be serving. A member that is out of service is known not to be.
+    /// Returns the members that are out of reach and not out of service, so that they may be serving.
     pub(crate) fn silent_members(&self) -> Vec<Location> {
         self.read(|membership| membership.silent().cloned().collect())
     }
 
-    /// Returns the factor by which this node lengthens its timeouts, because it seems slow itself.
+    /// Returns the factor by which this node lengthens its waits for replies.
     pub(crate) fn patience(&self) -> u32 {
-        self.read(Membership::patience)
+        if self.is_overloaded() {
+            MAX_PATIENCE
+        } else {
+            1
+        }
     }
 
     /// Returns true if this node seems so slow itself that it should make no calls to find out why others are slow.

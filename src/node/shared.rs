@@ -11,6 +11,7 @@ use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
 use super::events::PendingEvents;
+use super::hangups::Hangups;
 use super::health::Health;
 use super::local_peers::LocalPeers;
 use crate::endpoint::Endpoint;
@@ -52,6 +53,7 @@ pub(super) struct Shared {
     generation: AtomicI64,
     /// The members on this host. Updated by the driver.
     pub local_peers: LocalPeers,
+    pub hangups: Hangups,
     /// True if a member only counts as exited when there is proof (see `Node::require_proof`).
     pub requires_proof: AtomicBool,
     /// The state of the health checks.
@@ -202,6 +204,7 @@ impl Shared {
             contact_at: AtomicU64::new(0),
             isolations: AtomicU64::new(0),
             local_peers,
+            hangups: Hangups::default(),
             requires_proof: AtomicBool::new(false),
             health: Health::default(),
             activity: Activity::new(now.unix_millis),
@@ -245,6 +248,7 @@ impl Shared {
             drop(state);
             self.local_peers.update(&all);
             self.change_view(&live, silent);
+            self.hangups.retain(|peer| live.contains_key(peer));
             state = self.state.lock();
             state.events.add(events);
             state.published = collected;

@@ -14,7 +14,6 @@ use crate::error::Error;
 use crate::location::Location;
 use crate::locator::{LocatorSyncClient, TLocatorSyncClient};
 use crate::retry::until_resolved;
-use crate::rpc::hangups::Hangups;
 use crate::rpc::message::client_protocols;
 use crate::rpc::stream::Stream;
 use crate::rpc::timed::TimeLimit;
@@ -87,8 +86,6 @@ pub struct Dialer {
     identity: Option<Identity>,
     /// Shared between the node, which adds and removes detours, and the pools, which use them.
     detours: Arc<Mutex<Detours>>,
-    /// Shared between the pools, which record hangups, and the node, which judges refused connections by them.
-    hangups: Arc<Hangups>,
     watcher: Option<Watcher>,
     limit: TimeLimit,
 }
@@ -187,11 +184,6 @@ impl Dialer {
     /// Hold the lock only briefly.
     pub(crate) fn detours(&self) -> MutexGuard<'_, Detours> {
         self.detours.lock()
-    }
-
-    /// Returns the peers that have just closed a pooled connection. Clones of a dialer share them.
-    pub(crate) fn hangups(&self) -> &Hangups {
-        &self.hangups
     }
 
     /// Works like [`open`](Dialer::open), but tunnels through another node while the link to `location`

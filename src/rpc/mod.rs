@@ -25,9 +25,8 @@ pub mod dispatch;
 pub(crate) mod duplex;
 #[doc(hidden)]
 pub mod fanout;
-mod hangups;
 pub mod limits;
-mod message;
+pub(crate) mod message;
 pub mod method_times;
 pub mod pool;
 pub mod responder;

@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use thrift::TransportErrorKind::EndOfFile;
-
 use crate::error::Error;
 use crate::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
@@ -150,12 +148,8 @@ impl<C> Pool<C> {
         error: thrift::Error,
     ) -> Result<PooledConnection<C>, Error> {
         let (location, is_reused) = (connection.location.clone(), connection.is_reused);
-        let has_ended = matches!(&error, thrift::Error::Transport(e) if e.kind == EndOfFile);
         let error = Error::of_call(&location, error);
         let was_open = self.checkin(connection, error.is_refused());
-        if was_open && has_ended {
-            self.dialer.hangups().record(&location);
-        }
         if was_open && is_reused && matches!(error, Error::ConnectionLost(..)) {
             self.close_idle(&location);
             return self.open(&location);

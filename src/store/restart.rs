@@ -123,6 +123,7 @@ impl Restart {
         if state.is_some_and(|state| !state.stops_on_split) {
             promises.forget();
         }
+        promises.ignore_if_outdated(&saved.processes);
         let replicas = state.map(|state| state.replicas);
         // A directory of an earlier release has no node id. Its voter id takes that role if there is one,
         // because all copies of the directory share it.

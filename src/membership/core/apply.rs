@@ -216,7 +216,7 @@ impl Membership {
         } else {
             config::SUSPECT_TIMEOUT
         };
-        timeout * self.patience()
+        timeout * self.local_health.patience()
     }
 
     /// Marks the link to a member as not cut, because the member has replied directly or is gone.

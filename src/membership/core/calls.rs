@@ -21,8 +21,8 @@ impl Membership {
         if self.is_legacy(peer) {
             self.call(peer, Purpose::ProbeLegacy, Request::GetAll);
         } else {
-            let ended = (purpose == Purpose::Probe).then(|| self.sample_ended());
-            let gossip = self.gossip_for(peer, self.is_alone(), ended.flatten());
+            let stopped = (purpose == Purpose::Probe).then(|| self.sample_stopped());
+            let gossip = self.gossip_for(peer, self.is_alone(), stopped.flatten());
             self.call(peer, purpose, Request::Exchange(gossip));
         }
         true
@@ -82,29 +82,28 @@ impl Membership {
         }
     }
 
-    /// Picks a random member that has exited and was not declared gone. Each probe reports one such
-    /// member, because a rumor can miss a node, and digests do not reveal that a node lacks the proof
-    /// of an exit.
-    fn sample_ended(&mut self) -> Option<Location> {
+    /// Picks a random member that has exited or is out of service, and was not declared gone. Each probe reports one
+    /// such member, because a rumor can miss a node, and digests do not reveal what a node knows about DOWN members.
+    fn sample_stopped(&mut self) -> Option<Location> {
         if self.table.tombstones() == 0 {
             return None;
         }
-        let ended = self
-            .table
-            .iter()
-            .filter(|it| self.has_ended(it) && !self.is_declared_gone(it));
-        let ended: Vec<&Member> = ended.collect();
-        Some(self.rng.choose(&ended)?.location.clone())
+        let stopped = self.table.iter().filter(|it| {
+            (self.has_ended(it) || self.faults.contains_key(&it.location))
+                && !self.is_declared_gone(it)
+        });
+        let stopped: Vec<&Member> = stopped.collect();
+        Some(self.rng.choose(&stopped)?.location.clone())
     }
 
     /// Builds the request for `peer`. It has all records if `full` is true, and otherwise this node's
-    /// rumors and the record of `ended`.
-    fn gossip_for(&self, peer: &Location, full: bool, ended: Option<Location>) -> Gossip {
+    /// rumors and the record of `extra`.
+    fn gossip_for(&self, peer: &Location, full: bool, extra: Option<Location>) -> Gossip {
         let digest = self.contacts.get(peer).and_then(|contact| contact.digest);
         let has_other_digest = digest.is_some_and(|digest| digest != self.digest());
         let may_lack_own = has_other_digest || self.status_of(peer) != Some(Status::Alive);
         let mut included = self.locations_for(peer, full, may_lack_own);
-        included.extend(&ended);
+        included.extend(&extra);
         Gossip {
             full,
             ..self.gossip_of(self.records(included))

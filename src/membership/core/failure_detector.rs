@@ -129,7 +129,7 @@ impl Membership {
         } else {
             config::SECOND_CHANCE.max((now - asked_at) * 2)
         };
-        let mut due = now + chance * self.patience();
+        let mut due = now + chance * self.local_health.patience();
         if let Some((_, earlier)) = self.doubted_links.get(peer) {
             due = due.min(*earlier);
         }
@@ -262,28 +262,27 @@ impl Membership {
     pub(super) fn record_answer(&mut self, call: &Call) {
         self.local_health.on_answer(call.called_at);
         self.last_answer = Some((call.peer.clone(), call.called_at));
-        if !self.ring.contains(&call.peer) {
-            return;
-        }
         let duration = self.now.monotonic.saturating_sub(call.called_at);
         let fastest = self
-            .fastest_exchanges
-            .entry(call.peer.clone())
-            .or_insert(duration);
-        *fastest = duration.min(*fastest);
+            .fastest_exchange(&call.peer)
+            .unwrap_or(duration)
+            .min(duration);
+        if self.ring.contains(&call.peer) {
+            self.fastest_exchanges.insert(call.peer.clone(), fastest);
+        }
         // The time that the distance to a member explains does not make its reply late.
-        if duration >= *fastest + config::CALL_TIMEOUT {
+        if duration >= fastest + config::CALL_TIMEOUT {
             self.on_late_reply(&call.peer);
         } else if call.purpose == Purpose::Probe {
-            let peers = self.ring.len() - 1;
-            self.local_health.on_timely_reply(self.now.monotonic, peers);
+            self.local_health
+                .on_timely_reply(self.now.monotonic, self.ring.len());
         }
     }
 
     fn on_late_reply(&mut self, peer: &Location) {
         if self.ring.contains(peer) {
-            let (now, peers) = (self.now.monotonic, self.ring.len() - 1);
-            self.local_health.on_late_reply(now, peer, peers);
+            self.local_health
+                .on_late_reply(self.now.monotonic, peer, self.ring.len());
         }
     }
 

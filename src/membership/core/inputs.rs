@@ -229,6 +229,12 @@ impl Membership {
         self.reconnect_at = now.monotonic;
     }
 
+    /// Returns true if this process has been paused for at least `length`, and has run for less than that since.
+    pub(crate) fn has_just_resumed(&mut self, now: Now, length: Duration) -> bool {
+        self.advance_to(now);
+        self.last_pause >= length && now.monotonic < self.running_since + length
+    }
+
     /// Sets the time. Every input calls this first. A late input means that the process was
     /// paused.
     pub(super) fn advance_to(&mut self, now: Now) {
@@ -243,7 +249,7 @@ impl Membership {
     /// Extends all timers by the length of the pause, because a timeout that expired during the pause
     /// is no evidence against another member.
     fn on_pause(&mut self, length: Duration) {
-        self.running_since = self.now.monotonic;
+        (self.running_since, self.last_pause) = (self.now.monotonic, length);
         self.timers.postpone(length);
         self.doubted_links.clear();
         for since in self.suspect_since.values_mut() {

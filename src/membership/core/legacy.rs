@@ -69,7 +69,7 @@ impl Membership {
     pub(super) fn on_legacy_reply(&mut self, peer: &Location, listed: &[Location]) {
         self.candidates.remove(peer);
         self.local_health
-            .on_timely_reply(self.now.monotonic, self.ring.len().saturating_sub(1));
+            .on_timely_reply(self.now.monotonic, self.ring.len());
         self.mark_legacy_alive(peer);
         self.record_contact(peer, None);
         let listed: BTreeSet<&Location> = listed.iter().collect();

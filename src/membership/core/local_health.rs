@@ -10,9 +10,9 @@
 //! | Several members accept connections but reply late. They probably share a host, or this node's link. | the worst |
 //! | A probe was answered in time. | -1 |
 //!
-//! Every timeout by which the node judges a peer is multiplied by its [`patience`](LocalHealth::patience). Waiting
-//! longer is always safe, and only delays the removal of a member that has really failed. At the worst score the node is
-//! *overloaded*, and makes no calls to find out why others are slow.
+//! The time that a silent member gets is multiplied by the node's [`patience`](LocalHealth::patience). Waiting longer
+//! is always safe, and only delays the removal of a member that has really failed. At the worst score the node is
+//! *overloaded*. It then also waits longer for each reply, and makes no calls to find out why others are slow.
 //!
 //! No patience is enough for a node that is *unheard*: members call it, but none of its own calls is answered. Such a
 //! node judges nobody.
@@ -49,24 +49,24 @@ impl LocalHealth {
         self.score = WORST_SCORE.min(self.score + 1);
     }
 
-    /// Records that `peer`, one of this many `peers`, has accepted a connection but has not replied in time.
-    pub fn on_late_reply(&mut self, now: Duration, peer: &Location, peers: usize) {
+    /// Records that `peer` has accepted a connection but has not replied in time. The ring has this many `members`.
+    pub fn on_late_reply(&mut self, now: Duration, peer: &Location, members: usize) {
         self.late.insert(peer.clone(), now);
-        if self.are_several_late(now, peers) {
+        if self.are_several_late(now, members) {
             self.score = WORST_SCORE;
         }
     }
 
-    /// Records that one of this many `peers` has answered a probe in time.
-    pub fn on_timely_reply(&mut self, now: Duration, peers: usize) {
-        if !self.are_several_late(now, peers) {
+    /// Records that a probe has been answered in time.
+    pub fn on_timely_reply(&mut self, now: Duration, members: usize) {
+        if !self.are_several_late(now, members) {
             self.score = self.score.saturating_sub(1);
         }
     }
 
-    fn are_several_late(&mut self, now: Duration, peers: usize) -> bool {
+    fn are_several_late(&mut self, now: Duration, members: usize) -> bool {
         self.late.retain(|_, at| now < *at + LATE_MEMORY);
-        self.late.len() >= peers.clamp(2, LATE_MEMBERS)
+        self.late.len() >= members.saturating_sub(1).clamp(2, LATE_MEMBERS)
     }
 
     /// Records that the call which this node made at `called_at` has been answered, however late.
@@ -87,7 +87,7 @@ impl LocalHealth {
         }
     }
 
-    /// Returns the factor by which this node lengthens its timeouts.
+    /// Returns the factor by which this node lengthens the time that a silent member gets.
     pub fn patience(&self) -> u32 {
         self.score + 1
     }

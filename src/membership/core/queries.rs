@@ -147,11 +147,6 @@ impl Membership {
         self.faults.contains_key(&self.me)
     }
 
-    /// Returns the factor by which this node lengthens the timeouts by which it judges its peers.
-    pub(crate) fn patience(&self) -> u32 {
-        self.local_health.patience()
-    }
-
     /// Returns true if this node seems so slow itself that it should make no calls to find out why others are slow.
     pub(crate) fn is_overloaded(&self) -> bool {
         self.local_health.is_overloaded()

@@ -1,7 +1,8 @@
 //! Withdrawal: a running member declares itself DOWN because it is out of service, and later returns.
 //!
 //! The fault travels beside the DOWN record. It tells other nodes that the member wrote the record itself, and
-//! so has stopped serving and will not refute it. Unlike other DOWN members, it is still probed, and it can be a helper.
+//! so has stopped serving and will not refute it. Unlike other DOWN members, it is still probed, and it can be a
+//! helper.
 
 use std::collections::BTreeMap;
 

@@ -176,13 +176,10 @@ impl Node {
         if self.is_on_probation(member) {
             return true;
         }
-        let (keeps_most, faults) = (
-            self.keeps_most_members_without(member),
-            self.members_out_of_service(),
-        );
+        let (keeps_most, ring) = (self.keeps_most_members_without(member), self.ring());
         let mut vote = self.shared.health.examiner.vote.lock();
-        // A vote has done its job once its member is out of service.
-        vote.cast.take_if(|(other, _)| faults.contains_key(other));
+        // A member that is off the ring already counts as absent when another one is to be spared.
+        vote.cast.take_if(|(other, _)| !ring.contains(other));
         keeps_most && vote.cast_for(member)
     }
 

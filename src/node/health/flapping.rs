@@ -50,7 +50,7 @@ impl Node {
                 .poll_examiners(self.location(), Some(FAULT))
                 .allows_removal()
             {
-                return self.accept_verdict(self.generation(), FAULT, true);
+                return self.accept_verdict(FAULT, true);
             }
             if self.endpoint().shutdown().wait_for(RETRY) {
                 return;

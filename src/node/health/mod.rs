@@ -56,7 +56,7 @@ mod review;
 mod timing;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 
 use self::examiner::Examiner;
 use self::flapping::Reconnections;
@@ -73,6 +73,8 @@ use crate::sys::Mutex;
 pub(super) struct Health {
     /// True while this node is out of service. Requests read it without a lock.
     is_out_of_service: AtomicBool,
+    /// The generation under which this node joined, or returned from its last probation.
+    serving_since: AtomicI64,
     /// This node's own fault and probation.
     own: Mutex<OwnHealth>,
     /// When this node last regained contact with its peers.

@@ -1,5 +1,5 @@
-//! What gossip messages say about health: the faults of members that are out of service, and requests for a
-//! review.
+//! What gossip messages say about health: the faults of members that are out of service, requests for a
+//! review, and verdicts.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,8 @@ pub(in crate::node) struct HealthNews {
     faults: Vec<(Location, i64, String)>,
     /// The member that the sender wants to have reviewed.
     review: Option<Location>,
+    /// The fault for which the receiver must go out of service.
+    verdict: Option<String>,
 }
 
 impl HealthNews {
@@ -43,6 +45,15 @@ impl HealthNews {
                 .review
                 .as_ref()
                 .and_then(|member| member.try_into().ok()),
+            verdict: None,
+        }
+    }
+
+    /// Returns the news in the reply to this node's own call, which is the only message that can carry a verdict.
+    pub fn of_reply(reply: &locator::Gossip) -> HealthNews {
+        HealthNews {
+            verdict: reply.verdict.clone(),
+            ..HealthNews::of(reply)
         }
     }
 }
@@ -75,7 +86,7 @@ impl Node {
 
     /// Acts on the news of a gossip message whose records have been merged. Does not block.
     pub(in crate::node) fn act_on(&self, news: HealthNews) {
-        let is_empty = news.faults.is_empty() && news.review.is_none();
+        let is_empty = news.faults.is_empty() && news.review.is_none() && news.verdict.is_none();
         if is_empty || !self.read(|membership| membership.fits_network(&news.network)) {
             return;
         }
@@ -90,6 +101,9 @@ impl Node {
         }
         if let Some(member) = news.review {
             self.request_review(&member);
+        }
+        if let Some(fault) = news.verdict {
+            self.answer_verdict(self.generation(), &fault, true);
         }
     }
 }

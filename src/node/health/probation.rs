@@ -8,7 +8,7 @@ use log::{Level, warn};
 use super::news::printable_fault;
 use super::panel::Tally;
 use super::timing::{
-    EXAMINATION_PAUSE, FIRST_PROBATION, MAX_PROBATION, PROBATION_GROWTH, RELAPSE_TIME,
+    EXAMINATION_PAUSE, FIRST_PROBATION, HANG_TIME, MAX_PROBATION, PROBATION_GROWTH, RELAPSE_TIME,
     UNJUDGED_TIME, WARNING_TIME,
 };
 use crate::membership::Membership;
@@ -89,19 +89,31 @@ impl Node {
         self.shared.health.own.lock().fault().cloned()
     }
 
-    /// Handles a verdict that an accuser has sent. `can_be_spared` is true if both the accuser and this node's service
-    /// say so. Does not block.
-    pub(crate) fn answer_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
-        let can_be_spared = can_be_spared && self.keeps_most_members_without(self.location());
-        self.accept_verdict(generation, fault, can_be_spared);
+    /// Records that this node serves under its present generation, so that verdicts on earlier ones do not apply.
+    pub(in crate::node) fn enter_service(&self) {
+        let health = &self.shared.health;
+        health.serving_since.store(self.generation(), SeqCst);
+        health.is_out_of_service.store(false, SeqCst);
     }
 
-    /// Acts on the examiners' verdict about the process of this `generation`. Does not block.
-    pub(super) fn accept_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
-        // A verdict may have waited in a socket while this process hung, or may be meant for an earlier one.
-        if generation != self.generation() || self.endpoint().shutdown().is_requested() {
+    /// Handles a verdict from an accuser, after checking what this node can check itself. Does not block.
+    pub(crate) fn answer_verdict(&self, generation: i64, fault: &str, can_be_spared: bool) {
+        // A faulty node is often declared down, so it may have taken a new generation since the verdict was sent.
+        let serving_since = self.shared.health.serving_since.load(SeqCst);
+        let own = self.generation();
+        if !(serving_since.min(own)..=own).contains(&generation) {
             return;
         }
+        // The verdict may have waited in a socket while this process hung. It then says nothing about the present.
+        if self.decide(|membership, now| membership.has_just_resumed(now, HANG_TIME)) {
+            return;
+        }
+        let can_be_spared = can_be_spared && self.keeps_most_members_without(self.location());
+        self.accept_verdict(fault, can_be_spared);
+    }
+
+    /// Acts on the examiners' verdict. Does not block.
+    pub(super) fn accept_verdict(&self, fault: &str, can_be_spared: bool) {
         let fault = printable_fault(fault);
         let mut own = self.shared.health.own.lock();
         if matches!(own.state, State::OutOfService { .. }) {
@@ -155,7 +167,7 @@ impl Node {
         };
         // The new generation comes first. What the node holds under the old one is stale.
         self.decide(|membership, now| membership.reinstate(now));
-        health.is_out_of_service.store(false, SeqCst);
+        self.enter_service();
         *health.own.lock() = OwnHealth {
             state: State::Healthy,
             last_probation: Some((probation, Instant::now())),

@@ -114,12 +114,11 @@ impl Node {
         }
     }
 
-    /// Returns the generation of `member`, or `None` if it is not on the ring.
+    /// Returns the generation of `member`, or `None` if it is unknown.
     pub(super) fn generation_of(&self, member: &Location) -> Option<i64> {
         self.read(|membership| {
-            let mut live = membership.live();
-            live.find(|(location, _)| *location == member)
-                .map(|(_, generation)| generation)
+            let record = membership.members().find(|it| it.location == *member)?;
+            Some(record.generation)
         })
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::diagnosis::{Diagnosis, Summary, diagnose};
+use super::diagnosis::{Diagnosis, Sample, Summary, diagnose};
 use super::panel::Tally;
 use super::timing::{
-    EXAMINATIONS, MAX_REVIEW_PAUSE, PROBE_TIMEOUT, RETURN_TIMEOUT, REVIEW_PAUSE_PER_MEMBER,
-    SCREENING_PAUSE, VOTE_TIME,
+    EXAMINATIONS, MAX_REVIEW_PAUSE, PROBE_TIMEOUT, REVIEW_PAUSE_PER_MEMBER, SCREENING_PAUSE,
+    VOTE_TIME,
 };
 use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
@@ -19,19 +19,14 @@ use crate::sys::{Instant, thread};
 /// The number of reviews that a node runs at the same time.
 const MAX_REVIEWS: usize = 4;
 
-/// The pause between two checks of the ring.
-const RETRY: Duration = Duration::from_millis(100);
-
 /// The reviews that a node has started, by member.
 #[derive(Default)]
 pub(super) struct Reviews(BTreeMap<Location, Stage>);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The accuser is checking with two quick probes whether anything is wrong.
-    Screening,
-    /// Something is wrong, and the member is being examined.
-    Examining,
+    Running,
+    /// The member is to go out of service for this fault, and may not know that yet.
+    Delivering(String),
     /// The review ended at this time.
     Ended(Instant),
 }
@@ -49,7 +44,7 @@ impl Reviews {
         if self.0.contains_key(member) || running.count() >= MAX_REVIEWS {
             return false;
         }
-        self.0.insert(member.clone(), Stage::Screening);
+        self.0.insert(member.clone(), Stage::Running);
         true
     }
 }
@@ -82,46 +77,37 @@ impl Node {
         }
     }
 
-    /// Returns the member that `peer` should have reviewed, if there is one. It is named in the reply to the
-    /// peer's gossip, which gets through even if one of the two nodes cannot call the other.
-    pub(in crate::node) fn review_hint_for(&self, peer: &Location) -> Option<Location> {
-        // The peer reaches this node, but this node reaches nobody. So it cannot ask the examiners itself.
-        if !self.has_contact() && !self.is_out_of_service() {
-            return Some(self.location().clone());
-        }
-        // If the peer accepts no connections, it cannot be sent a verdict, and has to fetch its own.
-        let stage = self.shared.health.reviews.lock().0.get(peer).copied();
-        (stage == Some(Stage::Examining)).then(|| peer.clone())
+    /// Returns this node's location if its callers should review it, because it cannot call the examiners itself.
+    pub(in crate::node) fn review_hint(&self) -> Option<&Location> {
+        (!self.has_contact() && !self.is_out_of_service()).then(|| self.location())
     }
 
-    /// Returns true if this node and `member` are both in service, and `member` can act on a verdict.
+    /// Returns the fault for which `peer` must go out of service, if this node is trying to tell it so. The reply to
+    /// the peer's own gossip gets through even if the peer accepts no connections, or accepts them too late.
+    pub(in crate::node) fn verdict_for(&self, peer: &Location) -> Option<String> {
+        match self.shared.health.reviews.lock().0.get(peer)? {
+            Stage::Delivering(fault) => Some(fault.clone()),
+            Stage::Running | Stage::Ended(_) => None,
+        }
+    }
+
+    /// Returns true if this node and `member` are both in service, and `member` can act on a verdict. A member that is
+    /// leaving serves until it has handed its keys over, so it is reviewed too.
     pub(super) fn may_review(&self, member: &Location) -> bool {
         let state = self.shared.state.lock();
         let membership = &state.membership;
-        let is_in_service = membership.is_on_ring(member) && membership.is_on_ring(self.location());
+        let is_in_service =
+            membership.may_be_called(member) && membership.is_on_ring(self.location());
         state.has_joined && !state.stopped && is_in_service && !membership.is_legacy(member)
     }
 
-    /// Returns true if the review of `member` can go on. If the member has been declared down, first waits for
-    /// up to [`RETURN_TIMEOUT`] in case it comes back.
+    /// Returns true if the review of `member` can go on, which it also does after the member has been declared down.
     ///
     /// The failure detector may remove a half-alive member sooner than a review does. But the member then
     /// refutes that and stalls the cluster again. If each removal ended the review, none would ever finish.
-    fn wait_for_return(&self, member: &Location) -> bool {
-        let deadline = Instant::now() + RETURN_TIMEOUT;
-        while !self.may_review(member) {
-            let may_return = self.read(|membership| {
-                let is_out_of_reach = membership.out_of_reach().any(|(down, _)| down == member);
-                is_out_of_reach && !membership.faults().contains_key(member)
-            });
-            if !may_return
-                || Instant::now() >= deadline
-                || self.endpoint().shutdown().wait_for(RETRY)
-            {
-                return false;
-            }
-        }
-        true
+    fn may_go_on(&self, member: &Location) -> bool {
+        let is_running = !self.is_stopped() && !self.is_out_of_service();
+        self.may_review(member) || (is_running && self.silent_members().contains(member))
     }
 
     /// Runs one review from start to finish.
@@ -136,7 +122,7 @@ impl Node {
             if examination >= EXAMINATIONS && !tally.lacks_votes() {
                 break;
             }
-            if !self.wait_for_return(member) {
+            if !self.may_go_on(member) {
                 return;
             }
             polled_at = Instant::now();
@@ -149,7 +135,7 @@ impl Node {
             return;
         };
         if is_own {
-            self.accept_verdict(self.generation(), fault, tally.allows_removal());
+            self.accept_verdict(fault, tally.allows_removal());
         } else {
             self.deliver_verdict(member, fault, tally.allows_removal(), polled_at + VOTE_TIME);
         }
@@ -164,7 +150,7 @@ impl Node {
         can_be_spared: bool,
         deadline: Instant,
     ) {
-        while self.wait_for_return(member)
+        while self.may_go_on(member)
             && Instant::now() < deadline
             && let Some(generation) = self.generation_of(member)
         {
@@ -173,6 +159,9 @@ impl Node {
             thread::sleep(SCREENING_PAUSE);
             if !self.fails_screening(member) {
                 return;
+            }
+            if can_be_spared {
+                self.set_stage(member, Stage::Delivering(fault.to_owned()));
             }
             let delivered = self.call(PROBE_TIMEOUT, member, |client| {
                 client.health_verdict(generation, fault.to_owned(), can_be_spared)
@@ -188,11 +177,9 @@ impl Node {
     /// Returns true if this node finds a fault in `member` by itself. Most calls are slow for other reasons,
     /// and these cheaper checks keep them from occupying the examiners.
     fn find_fault_alone(&self, member: &Location) -> bool {
-        if !self.fails_screening(member) {
-            return false;
-        }
-        self.set_stage(member, Stage::Examining);
-        self.wait_for_return(member) && matches!(self.examine(member), Diagnosis::Faulty(_))
+        self.fails_screening(member)
+            && self.may_go_on(member)
+            && matches!(self.examine(member), Diagnosis::Faulty(_))
     }
 
     /// Returns true if either of two quick probes suggests a fault in `member`.
@@ -206,8 +193,12 @@ impl Node {
 
     /// Compares a single probe of `member` with a single probe of this node.
     fn seems_worse_than_this_node(&self, member: &Location) -> bool {
+        // A member that is off the ring and cannot be reached has exited, or is behind a partition. The ring is read
+        // first, because the partition may heal while the probe waits.
+        let is_on_ring = self.ring().contains(member);
         let sample = self.probe_health(member);
-        if sample.is_flawless() {
+        let is_gone = !is_on_ring && sample == Sample::NoConnection;
+        if sample.is_flawless() || is_gone {
             return false;
         }
         let own = Summary::of(vec![self.probe_health(self.location())]);

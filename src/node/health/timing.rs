@@ -35,8 +35,8 @@ pub(super) const SCREENING_PAUSE: Duration = Duration::from_millis(200);
 pub(super) const VOTE_TIME: Duration = Duration::from_secs(10);
 const _: () = assert!(VOTE_TIME.as_millis() > EXAMINATION_TIMEOUT.as_millis());
 
-/// How long a review waits for a member that has been declared down to come back.
-pub(super) const RETURN_TIMEOUT: Duration = Duration::from_secs(4);
+/// A process that has been paused for this long may have failed its examinations for no other reason.
+pub(super) const HANG_TIME: Duration = Duration::from_secs(3);
 
 /// The pause between two reviews of the same member by one node, for each member of the cluster. A larger
 /// cluster has more accusers, so it finds a fault just as fast, and its probes grow only with its size.

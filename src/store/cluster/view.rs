@@ -218,12 +218,6 @@ impl View {
         silent.map(|(location, _)| location).collect()
     }
 
-    /// Returns the members that are out of reach and may still be serving. A member that is out of service is
-    /// known not to be.
-    pub fn silent_members(&self) -> Vec<Location> {
-        self.node.silent_members()
-    }
-
     /// Returns the members that are running or may come back with their keys. A member that has exited can do so
     /// only from a data directory, which it is assumed to have if this node has one.
     pub fn expected_members(&self) -> BTreeSet<Location> {

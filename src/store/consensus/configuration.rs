@@ -24,10 +24,11 @@ pub struct VotingMember {
     pub is_leaving: bool,
 }
 
-/// Identifies and orders configurations. Of all configurations that a node sees, it adopts the highest by id.
+/// Identifies and orders configurations. Of all configurations that a node is sent, it adopts the highest by id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigurationId {
-    /// Increases when consensus starts, and when an operator declares a majority of the members gone.
+    /// Increases to the cluster time when consensus starts, and by one when an operator declares a majority of the
+    /// voters gone.
     pub era: u64,
     /// The number of decisions since consensus started.
     pub epoch: u64,
@@ -65,13 +66,6 @@ pub struct Configuration {
     /// A node that is too faulty to be a member, but votes while the number of members is even. It holds no keys, and
     /// neither gives nor needs grants.
     pub tie_breaker: Option<VotingMember>,
-}
-
-impl ConfigurationId {
-    /// Returns true if both configurations belong to the same era of the same founder.
-    pub(super) fn has_era_of(self, other: ConfigurationId) -> bool {
-        (self.era, self.founder) == (other.era, other.founder)
-    }
 }
 
 impl VotingMember {
@@ -119,9 +113,9 @@ impl Configuration {
 
     /// Returns true if `voters` are enough to choose the next configuration, as judged by the member `me`.
     ///
-    /// A majority is always a quorum. Exactly half of the members are a quorum if all other members are
+    /// A majority of the voters is always a quorum. Exactly half are a quorum if all other voters are
     /// lost or declared gone, because the other half can then never make a competing decision. Fewer than
-    /// half are a quorum only if an operator has declared all other members gone.
+    /// half are a quorum only if an operator has declared all other voters gone.
     pub fn is_quorum(&self, me: Voter, voters: &[Voter], exit_statuses: &ExitStatuses) -> bool {
         let mut missing = self
             .voters()

@@ -53,7 +53,7 @@ pub struct Core {
     /// While a decision is due, the highest known ballot and when this node began waiting for it to finish.
     waiting: Option<(Ballot, u64)>,
     has_said_goodbye: bool,
-    /// True once this process has been in contact with a quorum, or has served without consensus.
+    /// True once this process has been in contact with a quorum of a configuration, or has served without one.
     is_confirmed: bool,
     /// How long a member must be silent before this node wants it removed.
     tolerated_silence: u64,
@@ -218,7 +218,7 @@ impl Core {
             relayed: None,
             grants_covered: false,
             is_out_of_service: Some(self.view.is_out_of_service),
-            holds_store: self.view.holds_store,
+            holds_store: self.configuration.is_dormant() && self.view.holds_store,
         }
     }
 
@@ -246,10 +246,11 @@ impl Core {
             .report_of(voter)
             .is_some_and(|it| !it.is_in_service());
         // Calls in one direction are enough to carry the votes of a node that holds no keys.
-        if is_out_of_service || self.configuration.tie_breaker.as_ref() == Some(member) {
-            return voter == self.me.voter || self.peers.has_heard(now, voter, within);
-        }
-        voter == self.me.voter || self.peers.has_contact(now, voter, within)
+        let only_votes =
+            is_out_of_service || self.configuration.tie_breaker.as_ref() == Some(member);
+        voter == self.me.voter
+            || self.peers.has_contact(now, voter, within)
+            || (only_votes && self.peers.has_heard(now, voter, within))
     }
 
     /// Returns true if this node's vote may be counted. The node must have accepted a next configuration, and

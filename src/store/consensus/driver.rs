@@ -153,13 +153,15 @@ impl Consensus {
     pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, Refusal> {
         let network = self.node.network();
         let request = from_report(request, &network)?;
-        // An older release takes every node that answers for a member in service, and would never remove this one.
-        if request.is_out_of_service.is_none() && self.node.is_out_of_service() {
-            return Err("this node is out of service".into());
-        }
         let reply = self
             .step(|core, now| core.on_request(now, &request, random_bits() as u64))
             .ok_or("consensus is not running on this node")?;
+        // The caller would take this node for a member in service if it runs an older release, or if the reply was made
+        // before the tick that tells the core.
+        let would_mislead = request.is_out_of_service.is_none() || reply.is_in_service();
+        if would_mislead && self.node.is_out_of_service() {
+            return Err("this node is out of service".into());
+        }
         Ok(to_report(&reply, network))
     }
 

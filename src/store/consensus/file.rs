@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use log::warn;
 use md5::{Digest, Md5};
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TSerializable};
 
@@ -16,6 +17,7 @@ use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::diststore as wire;
 use crate::error::Error;
+use crate::store::placement::NodeId;
 use crate::sys::{is_out_of_space, sync_all, sync_directory};
 
 const FORMAT: u8 = 1;
@@ -55,6 +57,28 @@ impl PromiseFile {
     /// once more.
     pub(crate) fn on_full_disk(&mut self, make_room: impl Fn() + Send + Sync + 'static) {
         self.make_room = Box::new(make_room);
+    }
+
+    /// Ignores the saved promises if a release without consensus has used the data directory after they were
+    /// made. `processes` are the runs of this node whose keys the directory holds.
+    ///
+    /// The members in such promises may have been replaced long ago. The node would wait for them forever,
+    /// and could make other nodes adopt its outdated configuration.
+    pub(crate) fn ignore_if_outdated(&mut self, processes: &[NodeId]) {
+        let Some((promises, _)) = &self.saved else {
+            return;
+        };
+        // A process that takes part in consensus saves its generation here before it holds any keys. A
+        // dormant configuration is kept, because it names no members and preserves the number of the era.
+        let is_later = |process: &NodeId| process.generation > promises.generation;
+        if !promises.configuration.is_dormant() && processes.iter().any(is_later) {
+            warn!(
+                "ignoring {}, because an older release has used this data directory since the file was \
+                 written; this node joins as a new member",
+                self.directory.join(NAME).display()
+            );
+            self.saved = None;
+        }
     }
 
     /// Returns the saved promises, if they were made in the cluster named `network`.

@@ -13,7 +13,8 @@ pub(super) const CONTACT_MS: u64 = 1_500;
 pub(super) const SILENCE_MS: u64 = 2_500;
 
 /// A tie-breaker is replaced after this long without contact. It is faulty and often silent, and the members need
-/// its vote only if half of them fail. But while it counts, half of them cannot continue after the other half has exited.
+/// its vote only if half of them fail. But while it counts, half of them cannot continue after the other half has
+/// exited.
 pub(super) const TIE_BREAKER_SILENCE_MS: u64 = 30_000;
 
 /// How a report reached this node.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::configuration::{
     Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, Voter, VotingMember,
 };
+use super::peer_reports::PeerReports;
 use super::report::Report;
 use crate::location::Location;
 use crate::store::placement::NodeId;
@@ -22,6 +23,8 @@ pub(super) struct Plan<'a> {
     /// The same for the nodes that can vote but cannot hold keys, because they are out of service or because calls
     /// succeed in only one direction.
     pub impaired: Vec<&'a Report>,
+    /// The latest report of every other node, however old it is.
+    pub peers: &'a PeerReports,
     /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
     /// The nodes that hold the keys. It is set only while this node's store is settled and serves clients.
@@ -54,9 +57,12 @@ impl Plan<'_> {
             }
             members.push(report.sender.clone());
         }
+        // A generation is the cluster time at which a process started. The era thus ranks above the eras that these
+        // nodes have forgotten.
+        let started_at = settled.iter().map(|node| node.generation as u64).max()?;
         Some(Configuration {
             stamp: ConfigurationId {
-                era: self.current.stamp.era + 1,
+                era: started_at.max(self.current.stamp.era + 1),
                 epoch: 0,
                 founder: me.voter,
             },
@@ -114,37 +120,44 @@ impl Plan<'_> {
     /// An even number of members needs as many votes as one member more would. One more voter therefore costs nothing,
     /// and lets the cluster survive one more failure.
     fn tie_breaker(&self, members: &[VotingMember]) -> Option<VotingMember> {
-        let is_older = |report: &&Report| report.is_out_of_service.is_none();
-        if members.len() % 2 == 1 || self.has_older_nodes || self.reports.iter().any(is_older) {
+        // An older release does not know the tie-breaker, and would miscount the quorums.
+        let is_older = |voter: Voter| {
+            let report = self.peers.report_of(voter);
+            report.is_some_and(|report| report.is_out_of_service.is_none())
+        };
+        if members.len() % 2 == 1
+            || self.has_older_nodes
+            || members.iter().any(|member| is_older(member.voter))
+        {
             return None;
         }
-        let is_free = |node: &&VotingMember| {
+        let is_eligible = |node: &VotingMember| {
             members.iter().all(|member| member.voter != node.voter)
                 && self.exit_status(node).is_none()
+                && !is_older(node.voter)
         };
-        // A joiner also seems impaired for a moment, between its first call and the first call to it.
-        let is_candidate = |report: &&&Report| {
-            let is_voter = self
-                .current
-                .voters()
-                .any(|it| it.voter == report.sender.voter);
-            !is_older(report) && (is_voter || !report.is_in_service())
-        };
-        let senders = self
-            .impaired
-            .iter()
-            .filter(is_candidate)
-            .map(|report| &report.sender);
-        let mut candidates = senders.filter(is_free);
-        let present = self.current.tie_breaker.as_ref().filter(is_free);
-        match present {
-            Some(present) if !self.is_unheard_by_quorum(present) => {
-                // Its latest report names the process whose exit can be proven.
-                let reported = candidates.find(|candidate| candidate.voter == present.voter);
-                Some(reported.unwrap_or(present).clone())
-            }
-            _ => candidates.next().cloned(),
+        if let Some(present) = &self.current.tie_breaker
+            && is_eligible(present)
+            && !self.is_unheard_by_quorum(present)
+        {
+            // Its latest report names the process whose exit can be proven.
+            let mut senders = self.impaired.iter().map(|report| &report.sender);
+            let reported = senders.find(|sender| sender.voter == present.voter);
+            return Some(reported.unwrap_or(present).clone());
         }
+        // A member that has not reported yet may run an older release.
+        let has_reported = |member: &VotingMember| {
+            member.voter == self.own.sender.voter || self.peers.report_of(member.voter).is_some()
+        };
+        if !members.iter().all(has_reported) {
+            return None;
+        }
+        // A joiner also seems impaired for a moment, between its first call and the first call to it.
+        let candidate = self.impaired.iter().find(|report| {
+            let is_member = self.current.seat(report.sender.voter).is_some();
+            (is_member || !report.is_in_service()) && is_eligible(&report.sender)
+        });
+        candidate.map(|report| report.sender.clone())
     }
 
     fn exit_status(&self, member: &VotingMember) -> Option<ExitStatus> {
@@ -195,8 +208,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Returns true if a quorum reports that it has lost contact with `member`. A single report is not
-    /// enough, because one broken link would then remove a healthy member.
+    /// Returns true if a quorum reports that it has lost contact with `member`. With fewer accusers, one
+    /// broken link could remove a healthy member although all others reach it.
     fn is_unheard_by_quorum(&self, member: &VotingMember) -> bool {
         let mut accusers: Vec<Voter> = self
             .reports

@@ -18,7 +18,7 @@ pub struct Report {
     pub is_goodbye: bool,
     /// The id of the sender's configuration.
     pub stamp: ConfigurationId,
-    /// The sender's configuration. It is left out if the receiver is known to have it.
+    /// The sender's configuration. It is left out unless the receiver should adopt it.
     pub configuration: Option<Configuration>,
     /// The sender's vote on the next configuration.
     pub synod: PaxosState<Configuration>,
@@ -41,7 +41,7 @@ pub struct Report {
     pub grants_covered: bool,
     /// True if the sender is out of service, so that it only votes. `None` if its release knows no tie-breaker.
     pub is_out_of_service: Option<bool>,
-    /// True if the sender has keys of the store, in memory or in its data directory.
+    /// True if the sender does not use consensus, and has keys of the store and enough members to serve them.
     pub holds_store: bool,
 }
 

@@ -25,7 +25,7 @@ pub struct LocalView {
     pub is_settled: bool,
     /// True while this node is out of service.
     pub is_out_of_service: bool,
-    /// True if this node has keys of the store, in memory or in its data directory.
+    /// True if this node follows gossip, and has keys of the store and enough members to serve them.
     pub holds_store: bool,
 }
 

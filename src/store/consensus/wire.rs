@@ -186,6 +186,10 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         with_status(report.lost, ExitStatus::Lost)?,
         with_status(report.declared, ExitStatus::Declared)?,
     ];
+    let has_served = report
+        .served
+        .as_ref()
+        .is_some_and(|nodes| !nodes.is_empty());
     Ok(Report {
         sender: from_member(report.sender.ok_or("the report does not name its sender")?)?,
         gossip_generation: report.gossip_generation.unwrap_or(0),
@@ -202,7 +206,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         relayed: report.relayed.map(from_relayed).transpose()?,
         grants_covered: report.grants_covered.unwrap_or(false),
         is_out_of_service: report.is_out_of_service,
-        holds_store: report.holds_store.unwrap_or(false),
+        holds_store: report.holds_store.unwrap_or(has_served),
     })
 }
 

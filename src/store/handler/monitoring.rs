@@ -97,7 +97,10 @@ impl Source for VisibleStore {
             metrics.add("store_disk_free_bytes", disk.free);
             metrics.add("store_disk_reserve_bytes", disk.reserve);
         }
-        metrics.add("members_out_of_reach", store.view.silent_members().len());
+        metrics.add(
+            "members_out_of_reach",
+            store.view.node.silent_members().len(),
+        );
     }
 }
 
@@ -200,7 +203,7 @@ fn side_keys(store: &Store, silent: &BTreeSet<Location>) -> usize {
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
     let awaited = store.view.rebalance().awaited();
     let all = [
-        store.view.silent_members(),
+        store.view.node.silent_members(),
         store.view.agreement.awaited(),
         awaited,
         Vec::from_iter(store.guard.hidden.members_away()),

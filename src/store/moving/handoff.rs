@@ -32,8 +32,8 @@ const LAST_NODE_GRACE: Duration = Duration::from_secs(3);
 /// all others are leaving, but it looks only between two examinations.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long a leaving node waits after it has lost its quorum. It cannot hand over any keys without a quorum.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leaving node waits after it has lost its quorum or its contact. It cannot hand over any keys then.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between log lines that report the progress of the handoff.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ pub(crate) fn leave_and_hand_off(
 impl Handoff<'_> {
     /// Waits until the handoff completes or fails, and logs the result.
     fn wait(mut self) {
-        let (mut logged_at, mut quorum_at) = (Instant::now(), Instant::now());
+        let (mut logged_at, mut contact_at) = (Instant::now(), Instant::now());
         // The progress bar is only drawn if stderr is a terminal. Otherwise the progress is logged.
         let bar = ProgressBar::new(self.keys as u64);
         let (mut sent, mut sent_at) = (0, Instant::now());
@@ -122,9 +122,14 @@ impl Handoff<'_> {
             if now_sent > sent {
                 (sent, sent_at) = (now_sent, Instant::now());
             }
-            if self.view.agreement.awaited().is_empty() {
-                quorum_at = Instant::now();
-            } else if quorum_at.elapsed() > QUORUM_TIMEOUT {
+            // The members wait for a leaving node that answers them, even if it is of no use to them.
+            if self.view.node.is_out_of_service() {
+                return self.give_up("this node has gone out of service");
+            }
+            let is_isolated = !self.view.node.has_contact() && !self.may_have_only_copy();
+            if self.view.agreement.awaited().is_empty() && !is_isolated {
+                contact_at = Instant::now();
+            } else if contact_at.elapsed() > CONTACT_TIMEOUT {
                 return self.give_up("this node cannot reach a majority of the members");
             }
             if sent_at.elapsed() > HANDOFF_TIMEOUT {

@@ -57,7 +57,7 @@ impl Members {
         let has_changed = self.view.members_revision() != revision;
         let has_out_of_service = !self.view.node.members_out_of_service().is_empty();
         rebalance.set_down_members(
-            self.view.silent_members().into_iter().collect(),
+            self.view.node.silent_members().into_iter().collect(),
             has_out_of_service,
         );
         rebalance.set_expected_members(self.view.expected_members(), self.view.node.time());
@@ -184,7 +184,9 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
         serving: (may_act && routing.is_serving()).then(placement),
         is_settled: routing.is_settled(),
         is_out_of_service: node.is_out_of_service(),
-        holds_store: view.rebalance().holds_store(),
+        holds_store: !routing.is_agreed()
+            && routing.missing().is_empty()
+            && view.rebalance().holds_store(),
     }
 }
 

@@ -23,14 +23,19 @@ fn random_faults(seed: u64) {
             world.max_delay = 20;
             world.run(3_000);
         }
-        match world.rng.below(6) {
+        match world.rng.below(7) {
             0 => world.cut_off(&[one]),
             1 => world.cut_off(&side),
             2 => world.cuts.extend(side.iter().map(|other| (*other, one))),
             3 => world.processes[one].paused_until = world.now + world.rng.below(5_000) as u64,
-            4 if may_restart => {
+            // A tie-breaker lets a single member continue. Its loss needs an operator too.
+            4 if may_restart && (is_durable || world.latest().seats.len() > 1) => {
                 world.restart(one);
                 // The loss of a second voter may need an operator.
+                may_restart = is_durable;
+            }
+            5 if may_restart => {
+                world.processes[one].sight.is_out_of_service ^= true;
                 may_restart = is_durable;
             }
             _ => world.max_delay = 1 + world.rng.below(1_500),
@@ -40,10 +45,9 @@ fn random_faults(seed: u64) {
     }
     world.cuts.clear();
     world.max_delay = 20;
-    world
-        .processes
-        .iter_mut()
-        .for_each(|it| it.paused_until = 0);
+    for process in &mut world.processes {
+        (process.paused_until, process.sight.is_out_of_service) = (0, false);
+    }
     assert!(
         world.run_until(RECOVERY, World::all_serve),
         "seed {seed}: stuck in {:?}",

@@ -115,7 +115,7 @@ fn the_others_go_on_when_a_node_has_a_slow_disk() {
 }
 
 #[test]
-fn a_faulty_node_that_no_verdict_reaches_asks_for_its_own() {
+fn a_faulty_node_that_no_verdict_reaches_learns_it_by_its_own_gossip() {
     long_test!();
     in_both_modes(|mode, nodes| {
         let trial = Trial::start(nodes, &format!("{mode} --data"));

@@ -90,3 +90,27 @@ fn a_forgotten_node_that_starts_together_with_the_others_does_not_overrule_them(
         scene.finish();
     });
 }
+
+#[test]
+fn an_operators_decision_survives_a_restart_beside_the_members_that_were_declared_gone() {
+    simulate(2, || {
+        let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+        sleep(ms(2_000));
+        scene.cut_power(2);
+        scene.cut_power(3);
+        sleep(ms(3_000));
+        scene.declare_gone(2);
+        scene.declare_gone(3);
+        scene.start(4);
+        scene.settle();
+        assert!(scene.put(1));
+        scene.cut_power(1);
+        scene.cut_power(4);
+        for host in [1, 2, 3] {
+            scene.start(host);
+        }
+        sleep(ms(5_000));
+        scene.start(4);
+        scene.finish();
+    });
+}

@@ -5,7 +5,8 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 
 use crate::cluster::{Cluster, call, client, location};
 use crate::defect::Defect;
-use crate::kernel::NetworkFault::ClosedPort;
+use crate::judge::Judge;
+use crate::kernel::NetworkFault::{ClosedPort, NoOutgoing};
 use crate::kernel::{self, Firewall, Host, Link, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
@@ -113,11 +114,39 @@ fn a_node_that_cannot_call_its_examiners_stays_out_of_service() {
     long_test!();
     simulate(2, || {
         let (scene, [bad, other, _]) = Scene::of::<3>("");
-        Defect::Network(kernel::NetworkFault::NoOutgoing(Firewall::Drops)).inflict(&scene, bad);
+        Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&scene, bad);
         sleep(ms(90_000));
         assert!(has_logged(bad, WITHDRAWAL) && !has_logged(bad, RETURN));
         assert_eq!(ring_at(other).len(), 2);
         Defect::repair(&scene, bad);
+        scene.finish();
+    });
+}
+
+#[test]
+fn nobody_goes_out_of_service_when_a_partition_heals() {
+    long_test!();
+    simulate_seeds(24, |seed| {
+        let (scene, [one, two, three, _, _]) = Scene::of(MODES[seed as usize % 2]);
+        scene.split(&[one, two], Link::Drops);
+        scene.begin(&[three], Judge::put);
+        sleep(ms(8_000 + 250 * seed));
+        scene.heal();
+        sleep(ms(5_000));
+        assert_nobody_was_removed();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_crashed_node_is_not_given_the_time_of_a_node_behind_a_firewall() {
+    simulate(6, || {
+        let (scene, [primary, next, _]) = Scene::of("");
+        sleep(ms(3_000) + up_to(500));
+        scene.kill(primary);
+        let killed_at = now();
+        assert!(scene.put(next));
+        assert!(now() - killed_at < ms(500));
         scene.finish();
     });
 }

@@ -1,12 +1,13 @@
 //! Keeps a saved configuration that the cluster has forgotten from overruling that cluster.
 //!
-//! A release without consensus ignores the promise file, and a cluster that loses its files starts again with era 1.
-//! The id of a saved configuration therefore does not show whether it is still in force. A process has *confirmed*
-//! its configuration once it has been in contact with a quorum of it. Until then, two rules apply:
+//! A release without consensus ignores the promise file, so the members can change behind its back. If consensus then
+//! starts again, its era ranks above the forgotten one, because eras are numbered by the cluster time. That does not
+//! help while the store runs without consensus, or in an era that an earlier release has numbered.
 //!
-//! 1. The process does not pass the configuration on to a node of another era.
-//! 2. If it finds the store running without that configuration, it drops its promises and votes under a new id. That is
-//!    always safe, because it is what happens when a node loses its disk.
+//! A process has *confirmed* its configuration once it has been in contact with a quorum of it. Until then:
+//!
+//! 1. It does not pass the configuration on to a node that may have started over.
+//! 2. If it finds the store running without that configuration, it drops its promises and votes under a new id.
 
 use super::Core;
 use crate::store::consensus::configuration::ConfigurationId;
@@ -15,26 +16,22 @@ use crate::store::consensus::report::Report;
 impl Core {
     /// Returns true if a node whose configuration has the id `theirs` must be sent this node's configuration.
     pub(super) fn must_send_configuration(&self, theirs: ConfigurationId) -> bool {
-        let own = self.configuration.stamp;
-        theirs < own && (self.is_confirmed || theirs.has_era_of(own))
+        let may_have_started_over = theirs.era == 0 || self.is_rival(theirs);
+        theirs < self.configuration.stamp && (self.is_confirmed || !may_have_started_over)
     }
 
-    /// Returns true if this node has given up on finding a quorum, and is in contact with a store that does without it.
+    /// Returns true if this node has given up on finding a quorum, and has found a store that does without it.
     pub(super) fn is_forgotten(&self, now: u64) -> bool {
         let has_given_up = self.refuses_at.is_some_and(|at| now >= at);
-        let mut reports = self.peers.fresh(now);
+        let does_without = |report: &Report| report.holds_store || self.is_rival(report.stamp);
         !self.is_confirmed
             && has_given_up
-            && (!self.older_nodes.is_empty() || reports.any(|report| self.is_foreign(report)))
+            && (!self.older_nodes.is_empty() || self.peers.fresh(now).any(does_without))
     }
 
-    /// Returns true if the sender of `report` holds the store without consensus, or takes part in another era.
-    fn is_foreign(&self, report: &Report) -> bool {
-        if report.stamp == ConfigurationId::default() && report.holds_store {
-            return true;
-        }
-        let is_of_other_era = report.stamp != ConfigurationId::default()
-            && !report.stamp.has_era_of(self.configuration.stamp);
-        is_of_other_era || !report.served.is_empty()
+    /// Returns true if another node has started an era with the same number as this node's era.
+    fn is_rival(&self, theirs: ConfigurationId) -> bool {
+        let own = self.configuration.stamp;
+        theirs.era == own.era && theirs.founder != own.founder
     }
 }

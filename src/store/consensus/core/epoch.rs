@@ -163,6 +163,7 @@ impl Core {
             own: own_report,
             reports,
             impaired,
+            peers: &self.peers,
             ring: &self.view.ring,
             settled,
             has_older_nodes: !self.older_nodes.is_empty(),

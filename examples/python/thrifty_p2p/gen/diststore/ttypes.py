@@ -1446,7 +1446,7 @@ class Report(TBase):
      - relayed: Set if the sender is the relay.
      - grants_covered: In a reply to the relay, true if the grant also applies to every member that the request covers.
      - is_out_of_service: True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
-     - holds_store: True if the sender has keys of the store, in memory or in its data directory.
+     - holds_store: True if the sender does not use consensus, and has keys of the store and enough members to serve them.
 
     """
 

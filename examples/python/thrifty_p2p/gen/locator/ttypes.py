@@ -189,7 +189,8 @@ class Gossip(TBase):
      - joins: Set in the reply to `members` while the sender has not joined a cluster yet. It is the peer
     through which the sender is trying to join. Other nodes do not join through such a sender.
      - review: In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
-    member is either the caller or the sender of the reply.
+    member is the sender of the reply. Version 0.1.1 may also name the caller.
+     - verdict: In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
 
     """
 
@@ -202,10 +203,11 @@ class Gossip(TBase):
         'learned',
         'joins',
         'review',
+        'verdict',
     )
 
 
-    def __init__(self, sender=None, network=None, membership_digest=None, members=None, full=None, learned=None, joins=None, review=None,):
+    def __init__(self, sender=None, network=None, membership_digest=None, members=None, full=None, learned=None, joins=None, review=None, verdict=None,):
         self.sender = sender
         self.network = network
         self.membership_digest = membership_digest
@@ -214,6 +216,7 @@ class Gossip(TBase):
         self.learned = learned
         self.joins = joins
         self.review = review
+        self.verdict = verdict
 
 
 class Event(TBase):
@@ -387,6 +390,7 @@ Gossip.thrift_spec = (
     (6, TType.BOOL, 'learned', None, None, ),  # 6
     (7, TType.STRUCT, 'joins', [Location, None], None, ),  # 7
     (8, TType.STRUCT, 'review', [Location, None], None, ),  # 8
+    (9, TType.STRING, 'verdict', 'UTF8', None, ),  # 9
 )
 all_structs.append(Event)
 Event.thrift_spec = (
