@@ -14,6 +14,7 @@ use crate::common::load::{bound, rounds};
 use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, eventually, run};
 use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::rpc::dialer::Dialer;
 
 /// How long a fault lasts. Without another way, the writes of some keys would wait all this time.
 const FAULT: Duration = Duration::from_secs(6);
@@ -21,17 +22,28 @@ const FAULT: Duration = Duration::from_secs(6);
 /// The longest time for which a key may not be read or written while a link is cut.
 const CUT_STALL: Duration = Duration::from_secs(1);
 
-/// Runs load through all nodes of this many hosts, while `fault` disturbs links, again and again.
+/// Runs load through all nodes of this many hosts, while `fault` disturbs links, again and again. Each client
+/// knows this many `addresses`.
 /// `check` is called while it does, with the time for which a key could not be read or written.
-fn check_fault(hosts: usize, fault: impl Fn(&Hosts), check: impl Fn(&[NodeProcess], Duration)) {
+fn check_fault(
+    hosts: usize,
+    addresses: usize,
+    fault: impl Fn(&Hosts),
+    check: impl Fn(&[NodeProcess], Duration),
+) {
     let Some(hosts) = Hosts::create_or_skip(hosts) else {
         return;
     };
     let nodes = hosts.start_stores(&["--replicas", "3"]);
-    let client = |node: &NodeProcess| StoreClient::new(node.location.clone());
-    let numbered = nodes.iter().enumerate();
-    let mut loads: Vec<Workload> = numbered
-        .map(|(number, node)| Workload::start(&format!("load{number}"), 2, 2, || client(node)))
+    let client = |number: usize| {
+        let addresses = nodes.iter().cycle().skip(number).take(addresses);
+        StoreClient::of(
+            Dialer::default(),
+            addresses.map(|node| node.location.clone()).collect(),
+        )
+    };
+    let mut loads: Vec<Workload> = (0..nodes.len())
+        .map(|number| Workload::start(&format!("load{number}"), 2, 2, || client(number)))
         .collect();
     let is_loaded = |load: &Workload| load.report().reads > 50 && load.report().writes > 50;
     eventually("the load runs", SOON, || loads.iter().all(is_loaded));
@@ -51,24 +63,21 @@ fn check_fault(hosts: usize, fault: impl Fn(&Hosts), check: impl Fn(&[NodeProces
     }
     let reports = loads
         .drain(..)
-        .map(|load| load.finish(nodes.iter().map(client)));
+        .map(|load| load.finish((0..nodes.len()).map(client)));
     let reports: Vec<_> = reports.collect();
     let operations: u64 = reports
         .iter()
         .map(|report| report.reads + report.writes)
         .sum();
     println!("{operations} operations");
-    for (report, node) in reports.iter().zip(&nodes) {
-        assert_eq!((report.violations, report.undecided), (0, 0), "{report:#?}");
-        // Only a node whose own links are all bad may go out of service and turn its clients away.
-        let may_refuse = node.at() == nodes[0].at() && node.says("this node is out of service");
-        assert!(report.is_clean() || may_refuse, "{report:#?}");
+    for report in reports {
+        assert!(report.is_clean(), "{report:#?}");
     }
 }
 
 /// Cuts a link from the first node to the second. Writes must go on soon, by way of others.
 fn check_cut_link(hosts: usize, cut: impl Fn(&Hosts)) {
-    check_fault(hosts, cut, |nodes, longest| {
+    check_fault(hosts, 1, cut, |nodes, longest| {
         assert!(longest < bound(CUT_STALL), "{longest:?}");
         let [one, other] = [0, 1].map(|node| nodes[node].at());
         assert!(nodes[0].says(&format!("the link to {other} is cut")));
@@ -93,7 +102,7 @@ fn while_one_direction_of_a_link_is_cut_writes_go_by_way_of_another_node() {
 #[test]
 fn a_link_that_loses_every_third_frame_costs_no_promise() {
     long_test!();
-    check_fault(3, |hosts| hosts.lose(0, 1, 0.3), |_, _| ());
+    check_fault(3, 1, |hosts| hosts.lose(0, 1, 0.3), |_, _| ());
 }
 
 #[test]
@@ -105,9 +114,6 @@ fn all_links_of_a_node_that_are_slow_and_lossy_cost_no_promise() {
             hosts.lose(0, other, 0.05);
         }
     };
-    // If the links healed before the verdict, the node could go out of service during the final reads.
-    check_fault(4, disturb, |nodes, _| {
-        let is_out = || nodes[0].says("this node is out of service");
-        eventually("the slow node goes out of service", 6 * SOON, is_out);
-    });
+    // The slow node may go out of service, which is why the guide tells users to give a client a second address.
+    check_fault(4, 2, disturb, |_, _| ());
 }
