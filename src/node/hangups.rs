@@ -1,7 +1,7 @@
 //! `Hangups`: tells a process that has exited from a firewall, although both refuse connections.
 //!
-//! A node keeps an idle connection open to each member. When the member's process exits, its kernel closes that
-//! connection. A firewall does not, because it only reacts to packets, and answers them with a reset.
+//! A node keeps an idle connection open to each member on another host. When the member's process exits, its kernel
+//! closes that connection. A firewall does not, because it only reacts to packets, and answers them with a reset.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,11 @@ use crate::sys::{Instant, Mutex, wait_readable};
 /// Each connection occupies a thread of the member, so a larger cluster does without them.
 pub(super) const MAX_MEMBERS: usize = 64;
 
-/// A connection is replaced at this age, which is well below the time after which a server closes it for being idle.
-const MAX_AGE: Duration = Duration::from_secs(30);
+/// A connection is replaced at the first call after this age.
+const RENEWAL_AGE: Duration = Duration::from_secs(30);
+
+/// The end of an older connection means nothing, because a server closes idle connections after ten minutes.
+const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The idle connection to each member, and when it was opened. The lock is never held while a thread blocks.
 #[derive(Default)]
@@ -24,7 +27,7 @@ impl Hangups {
     /// Keeps `stream`, on which `peer` has just answered a call, unless an earlier connection is still good.
     pub fn watch(&self, peer: &Location, stream: Stream) {
         let known = self.0.lock().get(peer).cloned();
-        if known.is_none_or(|(known, at)| at.elapsed() >= MAX_AGE || has_ended(&known)) {
+        if known.is_none_or(|(known, at)| at.elapsed() >= RENEWAL_AGE || has_ended(&known)) {
             self.0.lock().insert(peer.clone(), (stream, Instant::now()));
         }
     }
@@ -37,7 +40,9 @@ impl Hangups {
     /// Returns true if `peer` has closed its connection.
     pub fn has_hung_up(&self, peer: &Location) -> bool {
         let known = self.0.lock().get(peer).cloned();
-        let Some((stream, _)) = known.filter(|(stream, _)| has_ended(stream)) else {
+        let Some((stream, _)) =
+            known.filter(|(stream, at)| at.elapsed() < MAX_AGE && has_ended(stream))
+        else {
             return false;
         };
         // A reset is reported only once. After that, the connection would look as if it had been closed.

@@ -266,6 +266,11 @@ impl Node {
         }
     }
 
+    /// Returns true if members call this node, but none of its own calls is answered.
+    pub(crate) fn is_unheard(&self) -> bool {
+        self.read(Membership::is_unheard)
+    }
+
     /// Returns true if this node seems so slow itself that it should make no calls to find out why others are slow.
     pub(crate) fn is_overloaded(&self) -> bool {
         self.read(Membership::is_overloaded)

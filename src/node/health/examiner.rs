@@ -132,6 +132,7 @@ impl Node {
     /// Probes `member`, this node and a few peers at the same moments, and compares the results.
     fn compare_with_peers(&self, member: &Location) -> Diagnosis {
         let me = self.location();
+        let is_absent = !self.ring().contains(member) && !self.is_on_probation(member);
         // All examiners pick nearly the same peers. These then bear the same load of probes as the member,
         // which would otherwise look slower than they are on a narrow link.
         let mut peers = self.panel_for(member);
@@ -159,6 +160,8 @@ impl Node {
         let baseline: Vec<Summary> = peers.iter().filter_map(summary_of).collect();
         match diagnose(summary, summary_of(me), &baseline) {
             slow_disk @ Diagnosis::Faulty(Fault::SlowDisk { .. }) => slow_disk,
+            // The member has exited, or is behind a partition that may heal before a verdict arrives.
+            Diagnosis::Faulty(Fault::AcceptsNoConnections) if is_absent => Diagnosis::Inconclusive,
             // Without a third node, nobody can tell which end of a bad link is at fault.
             Diagnosis::Faulty(_) if peers.is_empty() && !self.is_on_probation(member) => {
                 Diagnosis::Inconclusive

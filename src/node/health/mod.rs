@@ -16,7 +16,7 @@
 //! 5. The member checks that it can be spared, stops serving, and only then
 //!    gossips that it is DOWN, with the fault as the reason (`news`).
 //! 6. The member keeps having itself examined, and returns under a new generation once it has been healthy
-//!    for its **probation** (`probation`).
+//!    for its **probation** (`probation`). A member that was leaving exits instead.
 //!
 //! A node that keeps losing contact reports that fault itself, and skips the probes of step 3 (`flapping`).
 //!
@@ -37,8 +37,8 @@
 //! cannot reach the member in either direction, the member is silent and the failure detector removes it. A
 //! member that returns has a new generation, just like a node that was declared down while it hung.
 //!
-//! An examiner votes to remove only one member at a time. Two majorities have an examiner in common, so two
-//! members cannot be taken out at the same moment.
+//! An examiner votes to remove only one member of the ring at a time. Two majorities have an examiner in common, so
+//! the second of two members is only spared by examiners that count the first one as absent.
 //!
 //! # Older nodes
 //!

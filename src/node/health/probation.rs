@@ -11,7 +11,6 @@ use super::timing::{
     EXAMINATION_PAUSE, FIRST_PROBATION, HANG_TIME, MAX_PROBATION, PROBATION_GROWTH, RELAPSE_TIME,
     UNJUDGED_TIME, WARNING_TIME,
 };
-use crate::membership::Membership;
 use crate::node::Node;
 use crate::sys::{Instant, thread};
 
@@ -101,7 +100,7 @@ impl Node {
         // A faulty node is often declared down, so it may have taken a new generation since the verdict was sent.
         let serving_since = self.shared.health.serving_since.load(SeqCst);
         let own = self.generation();
-        if !(serving_since.min(own)..=own).contains(&generation) {
+        if !self.has_joined() || !(serving_since.min(own)..=own).contains(&generation) {
             return;
         }
         // The verdict may have waited in a socket while this process hung. It then says nothing about the present.
@@ -191,7 +190,7 @@ impl Node {
                 return Some("the cluster needs it");
             }
             // A node that cannot call its examiners, although they call it, needs nobody to tell it that it is faulty.
-            if condition != Condition::Unknown || self.read(Membership::is_unheard) {
+            if condition != Condition::Unknown || self.is_unheard() {
                 judged_at = Instant::now();
             } else if judged_at.elapsed() >= probation.max(UNJUDGED_TIME) {
                 return Some("no member has been able to examine it");

@@ -32,7 +32,8 @@ const LAST_NODE_GRACE: Duration = Duration::from_secs(3);
 /// all others are leaving, but it looks only between two examinations.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long a leaving node waits after it has lost its quorum or its contact. It cannot hand over any keys then.
+/// How long a leaving node waits without a quorum, or while it is called but cannot call. It cannot hand over
+/// any keys then.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between log lines that report the progress of the handoff.
@@ -126,8 +127,8 @@ impl Handoff<'_> {
             if self.view.node.is_out_of_service() {
                 return self.give_up("this node has gone out of service");
             }
-            let is_isolated = !self.view.node.has_contact() && !self.may_have_only_copy();
-            if self.view.agreement.awaited().is_empty() && !is_isolated {
+            let is_useless = self.view.node.is_unheard() && !self.may_have_only_copy();
+            if self.view.agreement.awaited().is_empty() && !is_useless {
                 contact_at = Instant::now();
             } else if contact_at.elapsed() > CONTACT_TIMEOUT {
                 return self.give_up("this node cannot reach a majority of the members");

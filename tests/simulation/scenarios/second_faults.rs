@@ -233,3 +233,30 @@ fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
         trial.finish();
     });
 }
+
+#[test]
+fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
+    simulate_seeds(amount(4, 16), |seed| {
+        let mut trial = Trial::start(3, MODES[seed as usize % 2]);
+        let defects = [NoOutgoing(Firewall::Drops), PacketSize(1_400)];
+        trial.assert_recovery_from(|cluster, bad| {
+            Defect::Network(defects[seed as usize / 2 % 2]).inflict(cluster, bad);
+            sleep(up_to(2_000));
+            cluster.interrupt(bad);
+        });
+        assert!(trial.cluster.end(trial.bad).is_some());
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_that_hears_from_nobody_does_not_report_success() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, MODES[seed as usize % 2]);
+        client(1).put(b"key", b"value").unwrap();
+        sleep(ms(3_000));
+        cluster.split(&[1], Link::Drops);
+        cluster.interrupt(1);
+        assert_eq!(cluster.wait_for_end(1), 4);
+    });
+}
