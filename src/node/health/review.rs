@@ -106,7 +106,7 @@ impl Node {
     /// The failure detector may remove a half-alive member sooner than a review does. But the member then
     /// refutes that and stalls the cluster again. If each removal ended the review, none would ever finish.
     fn may_go_on(&self, member: &Location) -> bool {
-        let is_running = !self.is_stopped() && !self.is_out_of_service();
+        let is_running = !self.shared.state.lock().stopped && !self.is_out_of_service();
         self.may_review(member) || (is_running && self.silent_members().contains(member))
     }
 
