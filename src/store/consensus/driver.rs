@@ -160,7 +160,7 @@ impl Consensus {
         // before the tick that tells the core.
         let would_mislead = request.is_out_of_service.is_none() || reply.is_in_service();
         if would_mislead && self.node.is_out_of_service() {
-            return Err("this node is out of service".into());
+            return Err("the called node is out of service".into());
         }
         Ok(to_report(&reply, network))
     }
