@@ -31,7 +31,7 @@ fn a_copy_that_one_owner_has_is_not_read_before_all_have_it() {
 
 #[test]
 fn the_write_of_a_dead_primary_takes_effect_for_good_or_not_at_all() {
-    simulate(4, || {
+    simulate(16, || {
         let (scene, [dies, next, last]) = Scene::of("");
         // The next copy tells that this write is finished.
         assert!(scene.put(dies));

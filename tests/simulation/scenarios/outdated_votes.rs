@@ -6,6 +6,7 @@ use crate::judge::Judge;
 use crate::kernel::{Host, any, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
+use crate::story::hosts_that_logged;
 
 #[test]
 fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
@@ -31,6 +32,11 @@ fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
             scene.start(host);
         }
         scene.finish();
+        let stalled = hosts_that_logged("dropping the saved votes");
+        assert!(
+            stalled.is_empty(),
+            "{stalled:?} waited for outdated members"
+        );
     });
 }
 

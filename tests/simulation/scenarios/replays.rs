@@ -49,7 +49,7 @@ fn a_write_that_the_next_primary_has_skipped_is_made_by_its_retry() {
 
 #[test]
 fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
-    simulate(2, || {
+    simulate(12, || {
         let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         scene.spoil(&[next], &[has_it], NO_COPIES);

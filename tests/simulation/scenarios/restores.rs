@@ -15,7 +15,7 @@ use crate::kernel::{
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_COPIES, Scene, next_call};
-use crate::story::has_logged;
+use crate::story::{has_logged, hosts_that_logged};
 
 fn has_state(host: Host) -> bool {
     fs::exists(format!("{host}/node.json")).unwrap()
@@ -74,6 +74,11 @@ fn a_restart_of_all_nodes_changes_the_replicas_and_the_partition_mode() {
             scene.settle();
         }
         scene.finish();
+        let stalled = hosts_that_logged("dropping the saved votes");
+        assert!(
+            stalled.is_empty(),
+            "{stalled:?} waited for outdated members"
+        );
     });
 }
 
