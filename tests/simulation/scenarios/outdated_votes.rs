@@ -112,10 +112,11 @@ fn an_operators_decision_survives_a_restart_beside_the_members_that_were_declare
         assert!(scene.put(1));
         scene.cut_power(1);
         scene.cut_power(4);
+        // If both returned at once, they would be a majority of their old era and could serve for a moment.
         for host in [1, 2, 3] {
             scene.start(host);
+            sleep(ms(3_000));
         }
-        sleep(ms(5_000));
         scene.start(4);
         scene.finish();
     });
