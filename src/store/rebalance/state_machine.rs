@@ -328,10 +328,14 @@ impl Rebalance {
 
     /// Returns true once all writes that started before the current placement was installed have ended.
     fn is_drained(&mut self) -> bool {
+        // Until the new snapshot is published, a write can still start with the previous snapshot. A counter that
+        // is zero may then rise again, so it must stay on the list.
+        if !self.is_published {
+            return false;
+        }
         self.draining
             .retain(|write_counter| write_counter.has_writes());
-        // Until the new snapshot is published, a write can still start with the previous snapshot.
-        self.is_published && self.draining.is_empty()
+        self.draining.is_empty()
     }
 
     /// Returns true if all peers have switched their reads to the current placement. Leaving peers count too,

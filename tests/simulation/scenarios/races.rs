@@ -116,6 +116,30 @@ fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
 }
 
 #[test]
+fn a_joiner_waits_for_a_write_that_begins_just_before_its_placement_is_published() {
+    simulate(2, || {
+        let (mut scene, [joins, primary, other]) = Scene::before_join("");
+        let unaware = Trap::set(other, "", "::Rebalance");
+        let others = ["status", "connection"].map(|it| Trap::set(primary, it, "::Rebalance"));
+        let installing = Trap::set(primary, "events", "::Rebalance");
+        scene.start(joins);
+        installing.catch();
+        let publishing = Trap::set(primary, "events", "routing::Routing");
+        drop(installing);
+        publishing.catch();
+        scene.begin(&[primary], Judge::put);
+        next_call("replicate");
+        // The write has checked its replicas against the old placement, and is about to commit.
+        let committing = Trap::set(primary, "", "stripe::Stripe");
+        committing.catch();
+        drop((publishing, others, unaware));
+        sleep(ms(500));
+        drop(committing);
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_key_is_read_when_a_joiner_dies_while_only_some_members_have_switched() {
     simulate(1, || {
         let (mut scene, [joins, early, late]) = Scene::before_join("--data");
