@@ -177,9 +177,12 @@ impl Node {
     /// Returns true if this node finds a fault in `member` by itself. Most calls are slow for other reasons,
     /// and these cheaper checks keep them from occupying the examiners.
     fn find_fault_alone(&self, member: &Location) -> bool {
+        // A member behind a cut link fails every probe, and accusing it would take this node's vote from a faulty
+        // member. That is checked last, because the first failed call comes before the search for a relay.
         self.fails_screening(member)
             && self.may_go_on(member)
             && matches!(self.examine(member), Diagnosis::Faulty(_))
+            && !self.cut_links().contains(member)
     }
 
     /// Returns true if either of two quick probes suggests a fault in `member`.

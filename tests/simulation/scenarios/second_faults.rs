@@ -43,6 +43,19 @@ fn a_node_that_is_out_of_service_bridges_a_cut_link() {
 }
 
 #[test]
+fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
+    simulate_seeds(amount(2, 8), |seed| {
+        let mut trial = Trial::start(4, MODES[seed as usize % 2]);
+        cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
+        sleep(up_to(8_000));
+        trial.assert_recovery_from(|cluster, bad| {
+            Defect::Network(NoOutgoing(Firewall::Rejects)).inflict(cluster, bad);
+        });
+        trial.finish();
+    });
+}
+
+#[test]
 fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes() {
     simulate_seeds(amount(4, 12), |seed| {
         let defect = [CLOSED_PORT, SLOW_DISK][seed as usize % 2];
