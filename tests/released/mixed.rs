@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use thrifty_p2p::client::{RingClient, StoreClient};
 use thrifty_p2p::diststore::Phase;
@@ -20,6 +20,10 @@ use crate::common::{NodeProcess, SOON, ended, eventually, pipe, run, run_with_in
 
 /// A node that returns makes a call for each stripe and source, and yields to the load after each.
 const COPY_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A released primary retries a write whose rollback takes longer than this. The retry finds only that the write was
+/// rolled back, and not why.
+const ROUNDS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs the tests that apply to every release, in a module named after it.
 macro_rules! tests_with {
@@ -182,9 +186,11 @@ fn tell_apart_and_refuse(commit: &str, kinds: &[RefusalKind]) {
     // Either node may be the primary.
     for (node, key) in [&first, &second].into_iter().cycle().zip(0..20) {
         let client = StoreClient::new(node.location.clone());
+        let started = Instant::now();
         let error = client.put(&[key], &[0; 200_000]).unwrap_err();
         let kind = error.refusal_kind().unwrap();
-        assert!(kinds.contains(&kind), "{error}");
+        let was_retried = kind == RefusalKind::Aborted && started.elapsed() >= ROUNDS_TIMEOUT;
+        assert!(kinds.contains(&kind) || was_retried, "{error}");
         assert!(!error.may_have_taken_effect(), "{error}");
         assert_eq!(client.get(&[key]).unwrap(), None);
     }
