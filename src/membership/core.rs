@@ -155,7 +155,7 @@ pub struct Membership {
     last_push_pull: Option<Duration>,
     /// The time at which this process started or last resumed after a pause.
     running_since: Duration,
-    /// The length of that pause.
+    /// How long the last pause lasted.
     last_pause: Duration,
     leaving_since: Option<Duration>,
     /// Events that the driver has not taken yet.

@@ -12,6 +12,7 @@ use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::membership::{Failure, Gossip, config};
 use crate::rpc::dialer::{Input, Output, Timeouts};
 use crate::rpc::message::client_protocols;
+use crate::rpc::stream::Stream;
 use crate::rpc::tunnel;
 
 /// How long one attempt to check a peer may take.
@@ -28,12 +29,8 @@ impl Node {
         peer: &Location,
         body: impl FnOnce(&mut Peer) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        let timeouts = Timeouts {
-            connect: timeout,
-            reply: timeout,
-        };
-        self.dialer()
-            .call_with_timeouts(timeouts, LocatorSyncClient::new, peer, body)
+        let (reply, _) = self.call_on_new_connection(timeout, peer, body)?;
+        Ok(reply)
     }
 
     /// Works like [`call`](Node::call), but keeps the connection open if it is needed to notice the peer's exit. The
@@ -44,13 +41,7 @@ impl Node {
         peer: &Location,
         body: impl FnOnce(&mut Peer) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        let timeouts = Timeouts {
-            connect: timeout,
-            reply: timeout,
-        };
-        let stream = self.dialer().open(timeouts, peer)?;
-        let (input, output) = client_protocols(stream.clone(), timeout);
-        let reply = body(&mut Peer::new(input, output)).map_err(|e| Error::of_call(peer, e))?;
+        let (reply, stream) = self.call_on_new_connection(timeout, peer, body)?;
         let (shared, ring) = (&self.shared, self.ring());
         let has_better_sign =
             shared.requires_proof.load(Relaxed) || shared.local_peers.is_local(peer);
@@ -58,6 +49,23 @@ impl Node {
             shared.hangups.watch(peer, stream);
         }
         Ok(reply)
+    }
+
+    /// Makes one call, and returns the reply together with the connection, which is still open.
+    fn call_on_new_connection<T>(
+        &self,
+        timeout: Duration,
+        peer: &Location,
+        body: impl FnOnce(&mut Peer) -> thrift::Result<T>,
+    ) -> Result<(T, Stream), Error> {
+        let timeouts = Timeouts {
+            connect: timeout,
+            reply: timeout,
+        };
+        let stream = self.dialer().open(timeouts, peer)?;
+        let (input, output) = client_protocols(stream.clone(), timeout);
+        let reply = body(&mut Peer::new(input, output)).map_err(|e| Error::of_call(peer, e))?;
+        Ok((reply, stream))
     }
 
     /// Classifies a failed call for the failure detector.

@@ -143,7 +143,7 @@ fn refuse_to_convert_original(options: &Options) -> Result<(), Error> {
     {
         return Err(Error::Usage(format!(
             "{} looks like the original data directory of a node in the cluster {network}, and --restore-as \
-             would take it out of that cluster for good. Make a copy with `cp -a` and open the copy. To \
+             would remove it from the cluster for good. Make a copy with `cp -a` and open the copy. To \
              convert this directory itself, for example because it is a disk snapshot, add --restore-in-place",
             path.display()
         )));

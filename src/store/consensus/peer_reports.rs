@@ -126,7 +126,7 @@ impl PeerReports {
         heard_at.is_some_and(|at| now < at + within)
     }
 
-    /// Returns the reports that have arrived in the last `CONTACT_MS`, apart from those of exiting nodes.
+    /// Returns the reports that have arrived in the last `CONTACT_MS` from nodes that are not exiting.
     pub fn fresh(&self, now: u64) -> impl Iterator<Item = &Report> {
         self.reports().filter(move |report| {
             self.has_heard(now, report.sender.voter, CONTACT_MS) && !report.is_goodbye

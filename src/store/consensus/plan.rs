@@ -217,8 +217,8 @@ impl Plan<'_> {
             .filter(|report| report.unheard.contains(&member.voter))
             .map(|report| report.sender.voter)
             .collect();
-        // The tie-breaker is too faulty to judge, so it sides with whoever asks. If both halves of
-        // the members ask, Paxos chooses one of them.
+        // The tie-breaker is too faulty to judge, so it sides with any accuser. If both halves of
+        // the members accuse each other, Paxos chooses one of them.
         accusers.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
         self.current
             .is_quorum(self.own.sender.voter, &accusers, &self.own.fates)
