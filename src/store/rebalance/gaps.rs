@@ -64,10 +64,8 @@ impl Rebalance {
         let (Some(read), Some(replicas)) = (self.read_placement.clone(), self.replicas) else {
             return;
         };
-        // `is_gone` would lag behind, because it is only updated after the transitions.
-        let is_lost = |node: &&NodeId| self.is_down(node) || self.gone.contains(node);
-        let others = read.members().filter(|node| **node != self.me);
-        let lost: BTreeSet<NodeId> = others.filter(is_lost).cloned().collect();
+        let gone = read.members().filter(|node| self.is_gone(node));
+        let lost: BTreeSet<NodeId> = gone.cloned().collect();
         let mut gap = Gap {
             placement: read,
             awaited: lost.clone(),

@@ -212,6 +212,8 @@ impl Rebalance {
     /// waiting for a write to end, so the caller must also call this method when such a write ends.
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
+        // This comes first, because the transitions depend on which processes are gone.
+        self.routing.active_peers = self.peers().into_iter().collect();
         self.record_losses();
         self.reload_lost_keys();
         self.make_transitions();
@@ -219,7 +221,6 @@ impl Rebalance {
         if before != (self.phase, self.is_serving()) {
             self.changes += 1;
         }
-        self.routing.active_peers = self.peers().into_iter().collect();
         let active_peers = self.routing.active_peers.iter();
         let drained = active_peers.filter(|node| self.has_reached(node, Phase::Drained));
         self.routing.drained_peers = drained.cloned().collect();

@@ -12,6 +12,7 @@ use crate::kernel::{
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::simulate_seeds;
+use crate::scene::NO_PULLS;
 use crate::story::has_logged;
 use crate::trial::{CLOSED_PORT, MODES, RETURN, Trial, WITHDRAWAL};
 
@@ -68,6 +69,28 @@ fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes()
             cluster.cut_power(crashed);
         });
         trial.cluster.start(crashed);
+        trial.finish();
+    });
+}
+
+#[test]
+fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
+    simulate_seeds(amount(2, 4), |_| {
+        let mut trial = Trial::start(3, "--on-split stop --replicas 2 --data");
+        let [leaves, stays] = trial.healthy[..].try_into().unwrap();
+        let keys = || (0..30).map(|number| [number]);
+        keys().for_each(|key| client(stays).put(&key, b"value").unwrap());
+        trial.cluster.spoil(&[stays], &[leaves], NO_PULLS);
+        trial.take_out(CLOSED_PORT);
+        sleep(ms(3_000));
+        trial.cluster.interrupt(leaves);
+        sleep(ms(1_000));
+        trial.cluster.cut_power(leaves);
+        sleep(RECOVERY_TIME);
+        for key in keys() {
+            assert!(!matches!(client(stays).get(&key), Ok(None)));
+        }
+        trial.cluster.start(leaves);
         trial.finish();
     });
 }
@@ -132,16 +155,18 @@ enum SecondFault {
     Hang,
     Leave,
     Cut,
+    Restart,
     StopBadNode,
     RestartBadNode,
 }
 
-const SECOND_FAULTS: [SecondFault; 7] = [
+const SECOND_FAULTS: [SecondFault; 8] = [
     SecondFault::Kill,
     SecondFault::PowerOff,
     SecondFault::Hang,
     SecondFault::Leave,
     SecondFault::Cut,
+    SecondFault::Restart,
     SecondFault::StopBadNode,
     SecondFault::RestartBadNode,
 ];
@@ -186,16 +211,19 @@ fn reach(trial: &Trial, stage: Stage) {
     sleep(up_to(any(&[1, 300])));
 }
 
+fn restart(cluster: &mut Cluster, host: Host) {
+    cluster.kill(host);
+    sleep(up_to(2_000));
+    cluster.start(host);
+}
+
 /// Causes the second fault. It hits the bad node or the node `other`.
 fn strike(trial: &mut Trial, fault: SecondFault, other: Host) {
     let (cluster, bad) = (&mut trial.cluster, trial.bad);
     match fault {
         SecondFault::StopBadNode => cluster.interrupt(bad),
-        SecondFault::RestartBadNode => {
-            cluster.kill(bad);
-            sleep(up_to(2_000));
-            cluster.start(bad);
-        }
+        SecondFault::RestartBadNode => restart(cluster, bad),
+        SecondFault::Restart => restart(cluster, other),
         SecondFault::Kill => cluster.kill(other),
         SecondFault::PowerOff => cluster.cut_power(other),
         SecondFault::Hang => cluster.stop(other),
@@ -208,9 +236,10 @@ fn strike(trial: &mut Trial, fault: SecondFault, other: Host) {
 /// Neither is the defect, unless the remaining nodes are too few to do without both nodes.
 #[test]
 fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
-    simulate_seeds(amount(4, 84), |seed| {
-        let (stage, fault) = (STAGES[seed as usize % 6], SECOND_FAULTS[seed as usize % 7]);
-        let (mode, disk) = (MODES[seed as usize / 42 % 2], any(&["", "--data"]));
+    simulate_seeds(amount(4, 96), |seed| {
+        let stage = STAGES[seed as usize % 6];
+        let fault = SECOND_FAULTS[seed as usize / 6 % 8];
+        let (mode, disk) = (MODES[seed as usize / 48 % 2], any(&["", "--data"]));
         let nodes = any(&[3, 3, 4, 5]);
         let mut trial = Trial::start(nodes, &format!("{mode} {disk}"));
         let load = Meter::start(&trial.workload, &trial.healthy);
@@ -254,6 +283,20 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
         let defects = [NoOutgoing(Firewall::Drops), PacketSize(1_400)];
         trial.assert_recovery_from(|cluster, bad| {
             Defect::Network(defects[seed as usize / 2 % 2]).inflict(cluster, bad);
+            sleep(up_to(2_000));
+            cluster.interrupt(bad);
+        });
+        assert!(trial.cluster.end(trial.bad).is_some());
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
+    simulate_seeds(amount(2, 4), |_| {
+        let mut trial = Trial::start(2, "");
+        trial.assert_recovery_from(|cluster, bad| {
+            Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, bad);
             sleep(up_to(2_000));
             cluster.interrupt(bad);
         });
