@@ -22,13 +22,13 @@
 //!
 //! # What a member that is out of service still is
 //!
-//! It holds no keys and serves no client. In every other respect it is a running member, as far as its fault allows:
+//! It is no replica and serves no client. In every other respect it is a running member, as far as its fault allows:
 //!
 //! - It is **no side of a partition**, because the others know that it accepts no writes.
 //! - It is a **contact and a relay**: the others probe it, and it bridges the links that are cut between them.
 //! - It is a **voter**: with `--on-split stop`, it breaks the tie between an even number of members.
 //!
-//! It only never judges another member, because its own fault would make every peer look bad.
+//! It never judges another member, because its own fault would make every peer look bad.
 //!
 //! # Why this is safe
 //!

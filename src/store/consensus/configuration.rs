@@ -63,7 +63,7 @@ pub struct Configuration {
     /// The members that were removed since the store last finished a rebalance, and that may return. They may
     /// hold the only replicas of some keys.
     pub absent: Vec<VotingMember>,
-    /// A node that is too faulty to be a member, but votes while the number of members is even. It holds no keys, and
+    /// A node that is too faulty to be a member, but votes while the number of members is even. It is no replica, and
     /// neither gives nor needs grants.
     pub tie_breaker: Option<VotingMember>,
 }

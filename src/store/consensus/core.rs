@@ -245,7 +245,7 @@ impl Core {
             .peers
             .report_of(voter)
             .is_some_and(|it| !it.is_in_service());
-        // Calls in one direction are enough to carry the votes of a node that holds no keys.
+        // Calls in one direction are enough to carry the votes of a node that is no replica.
         let only_votes =
             is_out_of_service || self.configuration.tie_breaker.as_ref() == Some(member);
         voter == self.me.voter
