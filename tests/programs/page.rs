@@ -183,7 +183,7 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     browser.sees(&text("its primary is node"), began, bound(SEEN));
     let copies = "document.querySelectorAll('#copies tr').length === 4";
     browser.sees(copies, began, bound(SEEN));
-    let picture = browser.picture("small.png", 1000, 640, false, 0.75);
+    let picture = browser.picture("small.png", 1000, 640, false, 0.7);
     assert!(picture <= 1000);
     browser.eval(&ask(HOSTILE));
     browser.sees("answer?.copies?.[0].state === 'held'", now(), bound(SEEN));
