@@ -202,11 +202,13 @@ fn an_idle_node_gives_back_the_space_of_deleted_overwritten_and_expired_values()
     (1..=3).for_each(|number| assert!(client.delete(&key(number)).unwrap()));
     node.kill();
     let (mut node, _) = disk.node(&[]);
-    // The node holds 8 MiB of ballast.
-    eventually("the space is free", MERGED, || {
+    let is_free = || {
         let disk = nix::sys::statvfs::statvfs(&disk.path).unwrap();
         disk.blocks_available() * disk.fragment_size() > 387 * MIB as u64
-    });
+    };
+    // The limit allows for 8 MiB of ballast. Until the node has allocated that, the disk looks as if it were free.
+    eventually("the ballast is held", SOON, || !is_free());
+    eventually("the space is free", MERGED, is_free);
     node.kill();
     let (node, client) = disk.node(&[]);
     assert!(client.get(&key(0)).unwrap() == Some(large(2)));
