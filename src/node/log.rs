@@ -62,9 +62,10 @@ impl Node {
                 warn!("{text}");
                 self.keep_event(Kind::NOTICE, text, None, None);
             }
+            // Read the ring first, because a follower may react to an event and change the ring again.
+            let before = std::mem::replace(&mut ring, self.ring());
             let mut events = pending.events;
             events.iter().for_each(|event| self.log_event(event));
-            let before = std::mem::replace(&mut ring, self.ring());
             if !Arc::ptr_eq(&before, &ring) {
                 let moved = before.moved(&ring);
                 let text = format!("{:.1} % of all keys have a new owner", moved * 100.0);

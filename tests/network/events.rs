@@ -64,11 +64,16 @@ impl Reader {
                 }
             }
             assert!(Instant::now() < deadline, "not {kinds:?}: {:#?}", self.seen);
-            let reply = events(&self.node, self.last, Duration::from_secs(1)).unwrap();
-            assert_eq!(reply.is_gap, Some(false));
-            self.last = reply.last.unwrap();
-            self.seen.extend(reply.events.unwrap());
+            self.read(Duration::from_secs(1));
         }
+    }
+
+    /// Takes the next events, for which it waits for up to `wait`.
+    fn read(&mut self, wait: Duration) {
+        let reply = events(&self.node, self.last, wait).unwrap();
+        assert_eq!(reply.is_gap, Some(false));
+        self.last = reply.last.unwrap();
+        self.seen.extend(reply.events.unwrap());
     }
 }
 
@@ -88,7 +93,7 @@ fn who_follows_a_node_sees_each_event_once_and_in_order() {
     let mut joined = spawn_joiner(&nodes[0]);
     joined.wait_until_it_serves();
     let at = joined.location.clone();
-    reader.sees(&[EventKind::JOINED], &at);
+    let first_join = reader.sees(&[EventKind::JOINED], &at);
     joined.signal("STOP");
     reader.sees(&[EventKind::JOINED, EventKind::SUSPECTED], &at);
     joined.signal("CONT");
@@ -111,9 +116,13 @@ fn who_follows_a_node_sees_each_event_once_and_in_order() {
     assert_eq!(changed.tags.unwrap()["rack"], "7");
     assert!(again.interrupt().success());
     all.push(EventKind::LEFT);
-    reader.sees(&all, &at);
+    // The change of the ring follows the event that caused it, and may come with the next reply.
+    if reader.sees(&all, &at).sequence == Some(reader.last) {
+        reader.read(SOON);
+    }
 
-    let moved = reader.seen.iter().filter_map(|event| event.moved);
+    let since_join = reader.seen.iter().skip_while(|event| **event != first_join);
+    let moved = since_join.filter_map(|event| event.moved);
     let moved: Vec<f64> = moved.map(f64::from).collect();
     assert!(
         moved.len() >= 4,
