@@ -70,6 +70,11 @@ impl Script {
 
     #[track_caller]
     fn stops_at_ctrl_c(&mut self) {
+        // Until Bash has begun to wait for its command, Ctrl-C kills it at once, whatever the command does.
+        let shell = format!("/proc/{}/status", self.shell.id());
+        eventually("the shell waits", SOON, || {
+            fs::read_to_string(&shell).unwrap().contains("State:\tS")
+        });
         let status = self.end_with(Signal::SIGINT);
         assert!(!self.has_file("continued"), "{}", self.output());
         assert_eq!(status.signal(), Some(Signal::SIGINT as i32));
