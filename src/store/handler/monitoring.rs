@@ -42,8 +42,8 @@ impl Source for VisibleStore {
     }
 
     fn is_serving(&self) -> bool {
-        let routing = self.store.view.routing();
-        routing.is_serving() && routing.lost_sources().is_empty() && self.store.view.has_quorum()
+        let view = &self.store.view;
+        view.routing().is_serving() && view.has_quorum() && view.rebalance().is_store_held()
     }
 
     fn alarm(&self) -> Option<String> {

@@ -86,7 +86,7 @@ impl Rebalance {
     /// Records all keys as lost if this node is about to start a placement list among nodes that have never had
     /// keys. That happens if the members which they were joining have gone down.
     pub(super) fn record_unseen_store(&mut self) {
-        if self.holds_store() || self.has_peer_with_store() {
+        if self.is_store_held() {
             return;
         }
         let known = self.placements.iter().flat_map(|known| known.members());

@@ -32,6 +32,11 @@ impl Rebalance {
         (!self.synced_as.is_empty() || has_directory) && self.outdated_by.is_empty()
     }
 
+    /// Returns true if this node or one of its peers holds the store. Otherwise no node can answer a read.
+    pub fn is_store_held(&self) -> bool {
+        self.holds_store() || self.has_peer_with_store()
+    }
+
     /// Returns true if this node is outdated, and no peer is known to have the writes that it has missed.
     pub(super) fn lacks_source(&self) -> bool {
         !self.outdated_by.is_empty() && !self.has_peer_with_store()
@@ -40,7 +45,7 @@ impl Rebalance {
     /// Returns true if a new placement list would start an empty store, into which a member that is out of
     /// service would later bring its outdated keys.
     pub(super) fn must_wait_for_outdated_member(&self) -> bool {
-        self.has_members_out_of_service && !self.holds_store() && !self.has_peer_with_store()
+        self.has_members_out_of_service && !self.is_store_held()
     }
 
     /// Returns the members whose writes this node has missed, once all its peers have said that they lack them.
@@ -55,7 +60,7 @@ impl Rebalance {
         Vec::new()
     }
 
-    pub(super) fn has_peer_with_store(&self) -> bool {
+    fn has_peer_with_store(&self) -> bool {
         let peers = self.peers();
         let holds_store = |peer| self.statuses.get(peer).is_some_and(|it| it.holds_store);
         peers.iter().any(holds_store)

@@ -1,10 +1,13 @@
 //! A node is out of service, and the members that have the writes which it missed leave or crash.
 
+use std::io::{Read, Write};
+
 use thrifty_p2p::diststore::Phase;
+use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
-use crate::kernel::{Firewall, Host, NetworkFault, any, eventually, ms, sleep, up_to};
+use crate::kernel::{Firewall, Host, NetworkFault, address_of, any, eventually, ms, sleep, up_to};
 use crate::run::simulate_seeds;
 use crate::story::has_logged;
 
@@ -52,6 +55,20 @@ fn assert_nobody_serves(cluster: &Cluster) {
             assert_ne!(stats(host).unwrap().phase, Some(Phase::SETTLED));
         }
     }
+}
+
+/// Returns the running nodes to which a load balancer would send requests.
+fn balanced_hosts(cluster: &Cluster) -> Vec<Host> {
+    let passes_check = |host: &Host| {
+        let address = (address_of(*host), 8800).into();
+        let mut stream = &TcpStream::connect_timeout(&address, ms(1_000)).unwrap();
+        let request = b"GET /servingz HTTP/1.1\r\nHost: node\r\n\r\n";
+        stream.write_all(request).unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).unwrap();
+        &status == b"HTTP/1.1 200"
+    };
+    cluster.running().into_iter().filter(passes_check).collect()
 }
 
 #[test]
@@ -119,6 +136,26 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
         cluster.settle();
         let expected = keeps_its_keys.then(|| "old".to_owned());
         assert_eq!(values_at(1), [(); 3].map(|()| expected.clone()));
+    });
+}
+
+#[test]
+fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
+    simulate_seeds(2, |seed| {
+        let options = format!("{} --http 0.0.0.0:8800", MODES[seed as usize % 2]);
+        let mut cluster = with_outdated_node(&options, 3);
+        cluster.kill(1);
+        cluster.kill(2);
+        Defect::repair(&cluster, OUT);
+        cluster.start(1);
+        cluster.start(2);
+        sleep(ms(20_000));
+        assert!(balanced_hosts(&cluster).is_empty());
+
+        cluster.declare_gone(1);
+        cluster.declare_gone(2);
+        cluster.settle();
+        assert_eq!(balanced_hosts(&cluster), [1, 2, OUT]);
     });
 }
 
