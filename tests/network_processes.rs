@@ -9,10 +9,13 @@ mod common;
 #[path = "common/long.rs"]
 mod long;
 
+use std::fs::File;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use common::network::{
     added, all_agree, all_log, free_port, log_positions, print_time, removed, spawn_joiner,
@@ -29,7 +32,7 @@ const REST: Duration = Duration::from_secs(10);
 /// Clock ticks a second, the unit of processor time in `/proc`.
 const TICKS: f64 = 100.0;
 
-/// Held by a test that measures: only one network runs at a time.
+/// Held by every test, so that no other node runs during a measurement.
 static MACHINE: Mutex<()> = Mutex::new(());
 
 fn machine() -> MutexGuard<'static, ()> {
@@ -38,6 +41,7 @@ fn machine() -> MutexGuard<'static, ()> {
 
 #[test]
 fn sigterm_and_sighup_end_a_node_gracefully() {
+    let _machine = machine();
     for signal in ["TERM", "HUP"] {
         let mut node = NodeProcess::start_bootstrap("location");
         node.signal(signal);
@@ -48,6 +52,7 @@ fn sigterm_and_sighup_end_a_node_gracefully() {
 
 #[test]
 fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
+    let _machine = machine();
     let mut command = Command::new("sh");
     let start = "trap '' HUP; exec \"$0\" --port 0 --bootstrap";
     command.args(["-c", start, program("location")]);
@@ -68,6 +73,7 @@ fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
 fn fifty_nodes_keep_every_bound_of_time_and_cost() {
     long_test!();
     let _machine = machine();
+    evict_from_page_cache(program("location"));
     let mut nodes = start_network(NODES);
     check_processor_time(&nodes);
     measure_join(&mut nodes);
@@ -206,9 +212,20 @@ fn check_processor_time(nodes: &[NodeProcess]) {
     check_memory(nodes);
 }
 
+/// Makes the next process load its program from the disk, as it would after a reboot.
+///
+/// A file that has just been linked or copied may be cached in large folios, and Linux maps a whole folio when a
+/// process touches one page of it. Code that never runs would then count as resident.
+fn evict_from_page_cache(path: &str) {
+    let file = File::open(path).unwrap();
+    // Only pages that have been written back can be evicted.
+    file.sync_all().unwrap();
+    posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+}
+
 /// Four fifths of what is resident are pages of the program, which all nodes share. How many of them the
-/// kernel maps varies by 0.8 MB with the page cache and the random addresses. So the bound for all memory
-/// is for the median node, and each node has a bound for its own.
+/// kernel maps varies with the random addresses. So the bound for all memory is for the median node, and
+/// each node has a bound for its own.
 fn check_memory(nodes: &[NodeProcess]) {
     let mut resident: Vec<u64> = nodes.iter().map(resident_kilobytes).collect();
     resident.sort_unstable();
