@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::diagnosis::{Diagnosis, Fault, Sample, Summary, diagnose};
 use super::news::printable_fault;
@@ -140,15 +141,17 @@ impl Node {
         peers.retain(|peer| peer != member && peer != me && !cut_links.contains(peer));
         peers.truncate(BASELINE_SIZE);
 
-        let targets = [member, me].into_iter().chain(&peers);
-        let probes: Vec<(&Location, u32)> = targets
-            .flat_map(|target| (0..PROBES).map(move |nth| (target, nth)))
-            .collect();
-        let samples: Vec<(&Location, Sample)> =
-            parallel_map(&probes, probes.len(), |(target, nth)| {
-                thread::sleep(PROBE_SPACING * *nth);
+        let targets: Vec<&Location> = [member, me].into_iter().chain(&peers).collect();
+        let delays: Vec<Duration> = (0..PROBES).map(|nth| PROBE_SPACING * nth).collect();
+        // A round starts its threads only when it is due, because the allocator keeps a stack and a heap for each
+        // thread that has run at the same time as the others.
+        let rounds = parallel_map(&delays, delays.len(), |delay| {
+            thread::sleep(*delay);
+            parallel_map(&targets, targets.len(), |target| {
                 (*target, self.probe_health(target))
-            });
+            })
+        });
+        let samples: Vec<(&Location, Sample)> = rounds.concat();
         let summary_of = |wanted: &Location| {
             let own = samples.iter().filter(|(target, _)| *target == wanted);
             Summary::of(own.map(|(_, sample)| *sample).collect())
