@@ -63,6 +63,7 @@ where
     P: TProcessor + Send + Sync + 'static,
 {
     let node = handler.node();
+    node.prepare_to_join(peers);
     let watcher = handler.clone();
     let http = start_http(&handler)?;
     let served = while_serving(&handler, processor, || {

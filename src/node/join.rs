@@ -86,8 +86,7 @@ impl Node {
                 info!("Returning to the cluster {}...", self.network());
             } else {
                 info!("Initiating the network...");
-                let id = random_bits() as u64;
-                self.decide(|membership, _| membership.found(&format!("{id:016x}")));
+                self.choose_cluster_id();
             }
             self.set_joined();
             return Ok(true);
@@ -98,6 +97,23 @@ impl Node {
         self.check_clock(&peer)?;
         self.set_joined();
         Ok(false)
+    }
+
+    /// Chooses the cluster id now if the node is certain to start a new cluster. Call this before the server starts.
+    /// A node without an id adopts the id of its first caller, which may belong to its former cluster.
+    pub(crate) fn prepare_to_join(&self, peers: &[Location]) {
+        let state = self.shared.state.lock();
+        let may_be_member = state.expects_callers || state.is_returning;
+        drop(state);
+        if peers == slice::from_ref(self.location()) && !may_be_member {
+            self.choose_cluster_id();
+        }
+    }
+
+    /// Gives the cluster a random id, unless it already has an id.
+    fn choose_cluster_id(&self) {
+        let id = random_bits() as u64;
+        self.decide(|membership, _| membership.found(&format!("{id:016x}")));
     }
 
     /// Makes the node wait to be contacted before it starts a new cluster, because an earlier process

@@ -7,6 +7,7 @@ use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Host, Trap, any, below, eventually, ms, set_name, set_online, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
+use crate::trial::{MODES, locations, ring_at};
 
 fn peers(hosts: &[Host]) -> String {
     let peers = Vec::from_iter(hosts.iter().map(|host| location(*host).to_string()));
@@ -210,24 +211,44 @@ fn no_member_is_removed_in_a_short_split_or_when_a_long_one_ends() {
     });
 }
 
+/// Starts a node, and holds its main thread at the first lock after its server has started.
+fn start_only_server(cluster: &mut Cluster, host: Host, options: &str) -> Trap {
+    let next_lock = || Trap::set(host, "main", "shared::State");
+    let mut main = next_lock();
+    cluster.start_with(host, options);
+    main.catch();
+    while stats(host).is_none() {
+        main = next_lock();
+        main.catch();
+    }
+    main
+}
+
 #[test]
 fn nobody_joins_through_a_node_that_has_not_looked_for_its_peers_yet() {
     simulate(1, || {
         let mut cluster = Cluster::new("");
-        let next_lock = || Trap::set(1, "main", "shared::State");
-        let mut main = next_lock();
-        cluster.start_with(1, &peers(&[1, 2]));
-        main.catch();
-        // Until the first lock after the start of its server.
-        while stats(1).is_none() {
-            main = next_lock();
-            main.catch();
-        }
+        let main = start_only_server(&mut cluster, 1, &peers(&[1, 2]));
         cluster.start_with(2, &peers(&[1, 2]));
         sleep(ms(1_000));
         drop(main);
         cluster.settle();
         assert_eq!(hosts_that_logged("Initiating the network").len(), 1);
+    });
+}
+
+#[test]
+fn a_node_that_bootstraps_stays_apart_however_early_its_former_peers_call() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = Cluster::of(3, MODES[seed as usize % 2]);
+        cluster.kill(3);
+        cluster.settle_among(&[1, 2]);
+        let main = start_only_server(&mut cluster, 3, "--bootstrap");
+        sleep(ms(3_000));
+        drop(main);
+        sleep(ms(5_000));
+        assert_eq!(ring_at(1), locations(&[1, 2]));
+        assert_eq!(ring_at(3), locations(&[3]));
     });
 }
 
