@@ -50,39 +50,21 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
-mod batches;
-pub mod bulk;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
-pub mod cli;
+mod base;
 pub mod client;
-mod collector;
-pub mod discover;
-pub mod endpoint;
-pub mod error;
+mod hashing;
+mod service;
 // Only documentation: after a change of a page nothing is compiled again.
 #[cfg(any(doc, doctest))]
 pub mod guide;
-pub mod handler;
-pub mod hash_ring;
-pub mod http;
-pub mod location;
-mod log_limit;
 pub mod membership;
 pub mod node;
-#[doc(hidden)]
-pub mod parallel;
-pub mod plural;
 #[doc(hidden)]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod programs;
 #[doc(hidden)]
 pub mod redis;
-pub mod refusal;
-pub mod rendezvous;
-#[doc(hidden)]
-pub mod retry;
 pub mod rpc;
-pub mod shutdown;
 pub mod status;
 pub mod store;
 #[doc(hidden)]
@@ -94,3 +76,17 @@ pub mod diststore;
 #[path = "gen/locator.rs"]
 #[allow(missing_docs, clippy::all)]
 pub mod locator;
+
+// Programs import these modules from the top of the crate. Code inside the crate uses their full paths.
+#[doc(hidden)]
+pub use base::{parallel, retry};
+#[doc(inline)]
+pub use {
+    base::{error, location, plural, refusal, shutdown},
+    client::bulk,
+    hashing::{hash_ring, rendezvous},
+    node::endpoint,
+    programs::cli,
+    rpc::discover,
+    service::{handler, http},
+};

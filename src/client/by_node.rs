@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore::{TStoreSyncClient, Write};
-use crate::error::Error;
-use crate::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;

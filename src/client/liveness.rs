@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
+use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::sys::{Instant, Mutex};
 

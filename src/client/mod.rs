@@ -19,6 +19,7 @@
 //! [`RingClient::write_many`] is not atomic, and its error describes only one failed write. The other writes
 //! may have taken effect even if `may_have_taken_effect` returns false.
 
+pub mod bulk;
 mod by_node;
 pub(crate) mod liveness;
 mod lock;
@@ -43,13 +44,13 @@ use log::debug;
 use self::liveness::Liveness;
 use self::refusals::is_unavailable;
 use self::values::check_size;
-use crate::discover::all_peers;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
-use crate::error::Error;
-use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
-use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::rpc::dialer::{Dialer, Timeouts};
+use crate::rpc::discover::all_peers;
 use crate::rpc::pool::Pool;
 use crate::store::request::{Executed, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest};
 use crate::store::types::{CLIENT_TIMEOUT, Client};

@@ -1,8 +1,8 @@
 //! `Refusals`: remembers which nodes have been of no use to one call, so that it tries each node once.
 
-use crate::error::Error;
-use crate::location::Location;
-use crate::refusal::RefusalKind;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::RefusalKind;
 
 /// Returns true if a node refused a whole call that another node may be able to serve. That attempt did nothing.
 pub(super) fn is_unavailable(error: &Error) -> bool {

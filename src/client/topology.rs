@@ -4,9 +4,9 @@
 //!
 //! [`Router`]: super::router::Router
 
-use crate::batches::{Batch, batches};
+use crate::base::batches::{Batch, batches};
+use crate::base::location::Location;
 use crate::diststore as wire;
-use crate::location::Location;
 use crate::membership::networks_fit;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::wire::node_ids;

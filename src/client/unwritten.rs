@@ -1,7 +1,7 @@
 //! `Unwritten`: reports which writes of a batch failed, and why.
 
-use crate::error::Error;
-use crate::refusal::RefusalKind;
+use crate::base::error::Error;
+use crate::base::refusal::RefusalKind;
 use crate::store::request::Executed;
 use crate::sys::Instant;
 

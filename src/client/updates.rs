@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::values::{Conditional, check_size};
 use super::{RingClient, StoreClient};
-use crate::error::Error;
-use crate::refusal::RefusalKind;
+use crate::base::error::Error;
+use crate::base::refusal::RefusalKind;
 use crate::store::features::Feature;
 use crate::store::request::{Executed, Terms};
 use crate::sys::{Instant, thread};

@@ -1,7 +1,7 @@
 //! The argument and result types that both clients share.
 
+use crate::base::error::Error;
 use crate::diststore::ReadResult;
-use crate::error::Error;
 use crate::store::limits::StoreLimits;
 use crate::store::placement::Key;
 use crate::store::request::WriteOutcome;

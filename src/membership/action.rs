@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::gossip::Gossip;
-use crate::location::Location;
+use crate::base::location::Location;
 
 /// Identifies one call. The driver returns it with the outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

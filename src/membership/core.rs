@@ -26,9 +26,9 @@ use super::action::{Action, Call, Failure, Token};
 use super::config::{self, Config};
 use super::event::Event;
 use super::member::{Member, Status};
-use super::rng::Rng;
 use super::table::MemberTable;
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::base::rng::Rng;
 
 /// The time of an input, as a monotonic time and as a cluster time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::tags::Tags;
-use crate::location::Location;
+use crate::base::location::Location;
 
 /// Something that has happened to a member, or that this node has noticed about it.
 #[derive(Debug, Clone, PartialEq, Eq)]

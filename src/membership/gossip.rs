@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::member::Member;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::locator;
 
 /// The maximum number of records in one gossip message. Even a full member table has fewer records, so

@@ -9,7 +9,7 @@
 use std::fmt;
 
 use super::tags::Tags;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::locator;
 
 /// The state of a member. If two records have the same incarnation, the later variant wins.
@@ -112,7 +112,7 @@ impl Member {
         let sum = bytes.fold(0xcbf2_9ce4_8422_2325, |sum: u64, byte| {
             (sum ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         });
-        super::rng::mix(sum)
+        crate::base::rng::mix(sum)
     }
 
     /// Decodes a record from the wire. Returns `None` if the location or status is missing or invalid,

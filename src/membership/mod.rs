@@ -132,10 +132,10 @@ mod core;
 mod event;
 pub mod gossip;
 mod member;
-mod rng;
 mod table;
 pub mod tags;
 
+pub use crate::base::rng::Rng;
 #[doc(hidden)]
 pub use action::{Action, Failure, Outcome, Reply, Request, Token};
 pub use config::Config;
@@ -146,7 +146,6 @@ pub use core::{Contact, Membership, Now};
 pub use event::{Event, EventKind, RejectReason};
 pub use gossip::Gossip;
 pub use member::{Member, Status};
-pub use rng::Rng;
 #[doc(hidden)]
 pub use table::{MemberTable, Merge};
 pub use tags::Tags;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::member::Member;
-use crate::location::Location;
+use crate::base::location::Location;
 
 /// The records of live members, and the tombstones of members that are down or have left.
 #[derive(Debug, Clone, Default)]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::rendezvous::Weight;
+use crate::hashing::rendezvous::Weight;
 
 /// The name of the tag that holds a member's zone. A store places the replicas of a key in different
 /// zones.
@@ -74,7 +74,7 @@ impl Tags {
         zone.filter(|zone| !zone.is_empty())
     }
 
-    /// Returns the member's weight in [rendezvous hashing](crate::rendezvous), which is 1 without a tag `weight`.
+    /// Returns the member's weight in [rendezvous hashing](crate::hashing::rendezvous), which is 1 without a tag `weight`.
     ///
     /// # Errors
     /// Fails if the tag is not a valid weight. Such a member counts with the default weight.

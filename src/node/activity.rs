@@ -8,7 +8,7 @@ use thrift::protocol::{TBinaryOutputProtocol, TSerializable};
 
 use super::Node;
 use super::history::History;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::locator::{Event, EventKind, Gossip};
 use crate::sys::unix_time;
 

@@ -10,10 +10,10 @@ use log::info;
 
 use super::Node;
 use super::calls::CHECK_TIMEOUT;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::locator::TLocatorSyncClient;
-use crate::parallel::parallel_map;
 use crate::sys::Instant;
 
 /// How long the check is repeated. The host may be overloaded, or its name may only just have been registered.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use log::debug;
 
 use super::{Node, hangups};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::membership::{Failure, Gossip, config};
 use crate::rpc::dialer::{Input, Output, Timeouts};

@@ -18,8 +18,8 @@
 
 use std::ops::RangeInclusive;
 
+use crate::base::plural::counted;
 use crate::locator::{NetworkTime, TimeSource};
-use crate::plural::counted;
 
 /// The number of members that are asked in one comparison. Together with this node there are five
 /// clocks, so the median tolerates two wrong clocks.

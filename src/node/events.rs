@@ -50,9 +50,9 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoint::BindOptions;
-    use crate::location::Location;
+    use crate::base::location::Location;
     use crate::membership::{EventKind, Tags};
+    use crate::node::endpoint::BindOptions;
     use std::time::Duration;
 
     fn event(port: usize, kind: EventKind) -> Event {

@@ -2,8 +2,8 @@
 
 use super::Node;
 use super::health::HealthNews;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::locator::{self, TLocatorSyncClient};
 use crate::membership::{Gossip, config};
 
@@ -58,7 +58,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoint::BindOptions;
+    use crate::node::endpoint::BindOptions;
 
     #[test]
     fn a_node_is_no_entry_point_before_it_has_looked_for_a_peer() {

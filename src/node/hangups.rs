@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::rpc::stream::Stream;
 use crate::sys::{Instant, Mutex, wait_readable};
 

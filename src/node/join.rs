@@ -13,14 +13,14 @@ use super::Node;
 use super::addresses::Resolved;
 use super::calls::CHECK_TIMEOUT;
 use super::shared::State;
-use crate::discover::find_peer;
-use crate::endpoint::is_own_address;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::base::retry::Reminder;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient, TimeSource};
 use crate::membership::{Event, Gossip, Status};
-use crate::plural::counted;
-use crate::retry::Reminder;
+use crate::node::endpoint::is_own_address;
+use crate::rpc::discover::find_peer;
 use crate::sys::{Instant, random_bits, thread};
 
 /// How long to retry a peer that refuses connections, since it may still be starting.

@@ -17,7 +17,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::sys::Mutex;
 
 /// What one node knows of the processes on its host.

@@ -8,10 +8,10 @@ use log::{Level, info, log, warn};
 
 use super::Node;
 use super::activity::Count;
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::base::plural::counted;
 use crate::locator::{self, EventKind as Kind};
 use crate::membership::{Event, EventKind, Member, Membership};
-use crate::plural::counted;
 
 /// Shorter pauses are normal on a busy machine, and are only logged at debug level.
 const WORTH_A_WARNING: Duration = Duration::from_secs(1);

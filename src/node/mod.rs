@@ -23,6 +23,7 @@ mod callback;
 mod calls;
 mod clock;
 mod driver;
+pub mod endpoint;
 mod events;
 mod exchange;
 mod hangups;
@@ -43,12 +44,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use self::shared::{Shared, State};
-use crate::endpoint::{BindOptions, Endpoint};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::hashing::rendezvous::Rendezvous;
 use crate::membership::config::MAX_PATIENCE;
 use crate::membership::{Member, Membership, Now, Status};
-use crate::rendezvous::Rendezvous;
+use crate::node::endpoint::{BindOptions, Endpoint};
 use crate::rpc::dialer::Dialer;
 use crate::rpc::tls::identity::{Identity, TlsStatus};
 

@@ -1,8 +1,8 @@
 //! Takes the reports of a service about calls that are slow or have failed.
 
 use super::Node;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::membership::Failure;
 
 impl Node {

@@ -14,12 +14,12 @@ use super::events::PendingEvents;
 use super::hangups::Hangups;
 use super::health::Health;
 use super::local_peers::LocalPeers;
-use crate::endpoint::Endpoint;
-use crate::error::Error;
-use crate::hash_ring::HashRing;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::hashing::hash_ring::HashRing;
 use crate::membership::config::ISOLATED_AFTER;
 use crate::membership::{Config, Event, EventKind, Membership, Now, RejectReason, Tags};
+use crate::node::endpoint::Endpoint;
 use crate::sys::{
     ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex, random_bits,
     thread::JoinHandle, unix_time,

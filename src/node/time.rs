@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Node;
 use super::clock::{Clock, DATE_TOLERANCE, SAMPLE, unless_near};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::locator::{NetworkTime, TLocatorSyncClient, TimeSource};
 use crate::membership::Rng;
 use crate::membership::config::CALL_TIMEOUT;
-use crate::parallel::parallel_map;
 use crate::sys::{random_bits, unix_time};
 
 impl Node {

@@ -8,8 +8,8 @@ use log::{info, warn};
 
 use super::Node;
 use super::clock::{Clock, DATE_TOLERANCE, difference, unless_near};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::locator::{TLocatorSyncClient, TimeSource};
 use crate::membership::Member;
 use crate::membership::config::{CALL_TIMEOUT, MAX_CLOCK_SKEW};

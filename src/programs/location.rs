@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use crate::cli;
-use crate::handler::PlainLocator;
 use crate::locator::LocatorSyncProcessor;
+use crate::programs::cli;
+use crate::service::handler::PlainLocator;
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {

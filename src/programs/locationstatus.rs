@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use crate::cli::{self, ClientOptions};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::locator::{LocatorSyncClient, Status, TBaseSyncClient, TLocatorSyncClient};
 use crate::node::status::network::Agreement;
 use crate::node::status::warn_if_hidden;
+use crate::programs::cli::{self, ClientOptions};
 use crate::rpc::dialer::{Dialer, Input, Output};
 use crate::status::follow::{Follower, Seen};
 use crate::status::network::NetworkStatus;

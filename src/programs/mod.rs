@@ -1,6 +1,7 @@
 //! The implementations of the commands. The binaries in `src/bin` only call into this module, so that the code of
 //! all commands is compiled once.
 
+pub mod cli;
 pub mod locatekeys;
 pub mod location;
 pub mod locationstatus;
@@ -20,8 +21,7 @@ use std::process::{ExitCode, Termination};
 
 use clap::Parser;
 
-use crate::cli;
-use crate::error::Error;
+use crate::base::error::Error;
 
 /// Runs a client command with [`cli::run`], and makes sure that signals stop it even when it is process 1 of a
 /// container.

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use clap::Parser;
 use log::{error, warn};
 
-use crate::cli::{self, ClientOptions};
+use crate::base::error::Error;
+use crate::base::plural::counted;
 use crate::client::ring::RingClient;
-use crate::error::Error;
-use crate::plural::counted;
+use crate::programs::cli::{self, ClientOptions};
 use crate::store::placement::Key;
 
 /// The number of keys that are deleted at a time. It is small enough for a busy host to answer in time.

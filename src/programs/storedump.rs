@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
-use crate::bulk::progress::Progress;
-use crate::cli::{self, ClientOptions};
-use crate::error::Error;
+use crate::base::error::Error;
+use crate::client::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
+use crate::client::bulk::progress::Progress;
+use crate::programs::cli::{self, ClientOptions};
 use crate::store::placement::Key;
 use crate::store::table::STRIPES;
 use crate::sys::sync_all;

@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::bulk::json::hex;
-use crate::cli::{self, ClientOptions};
+use crate::base::error::Error;
+use crate::client::bulk::json::hex;
 use crate::client::{StoreClient, Versioned};
-use crate::error::Error;
+use crate::programs::cli::{self, ClientOptions};
 use crate::status::key::KeyStatus;
 use crate::sys::Instant;
 use clap::Parser;

@@ -5,11 +5,11 @@ use std::io::{BufWriter, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use crate::bulk::keys::encode;
-use crate::cli::{self, ClientOptions};
+use crate::base::error::Error;
+use crate::client::bulk::keys::encode;
 use crate::client::{Change, RingClient};
 use crate::diststore::ListedKey;
-use crate::error::Error;
+use crate::programs::cli::{self, ClientOptions};
 use clap::Parser;
 use serde_json::json;
 

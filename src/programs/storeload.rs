@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use log::{Level, error, log, warn};
 
-use crate::bulk::load::{Stopped, Writes, store};
-use crate::bulk::pairs::Pairs;
-use crate::bulk::progress::Progress;
-use crate::cli;
+use crate::base::error::Error;
+use crate::base::plural::counted;
+use crate::client::bulk::load::{Stopped, Writes, store};
+use crate::client::bulk::pairs::Pairs;
+use crate::client::bulk::progress::Progress;
 use crate::client::ring::RingClient;
-use crate::error::Error;
-use crate::plural::counted;
+use crate::programs::cli;
 use options::Options;
 
 /// The number of lines that are sampled to detect the format. The sample of a pipe is smaller, because its

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::cli::{self, ClientOptions};
+use crate::programs::cli::{self, ClientOptions};
 use clap::Parser;
 
 /// The words, in the order of their letters.

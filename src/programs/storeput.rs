@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::cli::{self, ClientOptions};
-use crate::error::Error;
+use crate::base::error::Error;
+use crate::programs::cli::{self, ClientOptions};
 use crate::store::limits::MAX_VALUE;
 use clap::Parser;
 

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::cli::{self, NodeOptions, RedisOptions};
+use crate::base::error::Error;
 use crate::diststore::StoreSyncProcessor;
-use crate::error::Error;
-use crate::handler::serve;
 use crate::node::Node;
+use crate::programs::cli::{self, NodeOptions, RedisOptions};
+use crate::service::handler::serve;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
 use crate::store::handler::{SERVICE, StoreHandler};

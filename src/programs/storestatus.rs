@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use crate::cli::{self, ClientOptions};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::node::status::warn_if_hidden;
+use crate::programs::cli::{self, ClientOptions};
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Instant;

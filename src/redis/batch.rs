@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::operation::{ExpireIf, Expiry, Operation, Set, SetIf, SetReply, State, flag};
 use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
 use super::syntax::KeyOperation;
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::access::{Change, OPERATION_TIMEOUT};
 use crate::store::request::{Executed, Terms};
 use crate::store::store::Store;

@@ -43,7 +43,7 @@ use log::info;
 
 pub(crate) use self::password::Password;
 use self::{client::Service, connection::Redis};
-use crate::error::Error;
+use crate::base::error::Error;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;

@@ -27,9 +27,9 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 
-use crate::batches::fitting;
-use crate::collector::Collector;
-use crate::location::Location;
+use crate::base::batches::fitting;
+use crate::base::collector::Collector;
+use crate::base::location::Location;
 use crate::sys::{Instant, Mutex, mpsc, process, thread};
 
 /// If a call has been in flight for longer than this, a thread that submits an item starts another

@@ -10,10 +10,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::retry::until_resolved;
 use crate::locator::{LocatorSyncClient, TLocatorSyncClient};
-use crate::retry::until_resolved;
 use crate::rpc::message::client_protocols;
 use crate::rpc::stream::Stream;
 use crate::rpc::timed::TimeLimit;

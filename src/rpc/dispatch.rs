@@ -22,7 +22,7 @@ use thrift::server::{TProcessor, handle_process_result};
 use thrift::{ProtocolError, ProtocolErrorKind};
 
 use self::arguments::Arguments;
-use crate::error::message;
+use crate::base::error::message;
 use crate::rpc::message::other_protocol::{self, MAX_METHOD_NAME};
 use crate::rpc::message::{Input, Output, protocols};
 use crate::rpc::responder::{DeferredReplies, Responder};

@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind};
 use thrift::TransportErrorKind;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol};
 
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::rpc::message::{Input, Output};
 use crate::rpc::pool::{Pool, PooledConnection};
 use crate::sys::{Instant, wait_readable};

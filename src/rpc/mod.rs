@@ -21,6 +21,7 @@
 #[doc(hidden)]
 pub mod batcher;
 pub mod dialer;
+pub mod discover;
 pub mod dispatch;
 pub(crate) mod duplex;
 #[doc(hidden)]

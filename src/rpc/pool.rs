@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::message::{Input, Output, client_protocols};
 use crate::sys::{Instant, Mutex, TcpStream, process, reset_on_close};

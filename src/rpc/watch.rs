@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::sys::TcpStream;
 
 /// How long a call is blocked before it first asks whether to leave, and between two such questions.

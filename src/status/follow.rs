@@ -5,8 +5,8 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::locator::{Event, EventKind, Events, LocatorSyncClient, TLocatorSyncClient};
 use crate::rpc::dialer::{Dialer, Timeouts};
 

@@ -13,10 +13,10 @@ use super::table::STRIPES;
 use super::types::{call_deadline, in_millis};
 use super::versions::{Entry, Value};
 use super::writing::writer::Written;
-use crate::batches::fitting;
+use crate::base::batches::fitting;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::node::Node;
-use crate::refusal::{RefusalKind, StoreError};
 
 /// How long an operation of the store keeps trying.
 pub(crate) const OPERATION_TIMEOUT: Duration = super::types::CALL_TIMEOUT;

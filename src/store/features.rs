@@ -7,7 +7,7 @@
 //! An older node can join at any time, so the check alone must not be what keeps data safe. The messages of a
 //! feature must be such that an older node refuses them, or can safely ignore what it does not know.
 
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The feature level of this release. Nodes that report no level, and legacy nodes, have level 0.
 pub const FEATURE_LEVEL: i32 = 1;

@@ -19,13 +19,13 @@ use super::cluster::view::View;
 use super::durable::directory::Directory;
 use super::durable::identity::Origin;
 use super::placement::NodeId;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
-use crate::error::Error;
-use crate::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::Gossip;
 use crate::node::Node;
-use crate::parallel::parallel_map;
 use crate::rpc::dialer::Timeouts;
 use crate::sys::Instant;
 

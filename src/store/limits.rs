@@ -1,6 +1,6 @@
 //! `StoreLimits`: the limits on key size, value size and memory use.
 
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The limits of one store node. A write that exceeds them is refused, and no existing data is evicted.
 #[derive(Debug, Clone)]

@@ -9,8 +9,8 @@ use std::sync::OnceLock;
 use md5::{Digest, Md5};
 use smallvec::SmallVec;
 
-use crate::hash_ring::{HashRing, point};
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::hashing::hash_ring::{HashRing, point};
 use crate::membership::{Member, Tags};
 
 /// The maximum number of bytes of a key that a log line shows.

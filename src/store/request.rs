@@ -7,7 +7,7 @@ use super::placement::NodeId;
 use super::types::{Mutation, expiry_of};
 use super::updates::Update;
 use super::versions::{Entry, Value};
-use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::sys::{Instant, random_bits};
 
 /// The reason for refusing a conditional write while the cluster has legacy nodes.

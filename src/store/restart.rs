@@ -32,10 +32,10 @@ use super::storage::Storage;
 use super::table::{STRIPES, Table};
 use super::updates::parse_number;
 use super::versions::written_at;
-use crate::error::Error;
-use crate::location::Location;
-use crate::parallel::parallel_map;
-use crate::plural::counted;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
 use crate::sys::{Instant, random_bits};
 
 /// The maximum age, in milliseconds, of a write whose id is recovered from disk. The ids are needed to

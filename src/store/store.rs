@@ -35,12 +35,12 @@ use super::writing::expiry::Expiry;
 use super::writing::oneway_puts::OnewayPuts;
 use super::writing::primary::Primary;
 use super::writing::writer::Writer;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::StoreError;
+use crate::base::shutdown::Shutdown;
 use crate::diststore::KeyPage;
-use crate::error::Error;
-use crate::location::Location;
 use crate::node::Node;
-use crate::refusal::StoreError;
-use crate::shutdown::Shutdown;
 
 /// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
 /// other nodes.

@@ -14,7 +14,7 @@ use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
 use super::table::Cursor;
-use crate::error::Error;
+use crate::base::error::Error;
 use crate::sys::{Mutex, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.

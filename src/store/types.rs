@@ -20,7 +20,7 @@ pub fn split_client(input: Input, output: Output) -> SplitStoreClient {
     SplitClient::new(StoreSyncClient::new, StoreSyncClient::new, (input, output))
 }
 
-/// The reason for a refused call, as text for people. [`StoreError`](crate::refusal::StoreError) also has
+/// The reason for a refused call, as text for people. [`StoreError`](crate::base::refusal::StoreError) also has
 /// the kind of the refusal.
 pub type Refusal = String;
 

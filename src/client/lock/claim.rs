@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use log::warn;
 
+use crate::base::error::Error;
+use crate::base::refusal::RefusalKind;
+use crate::base::retry::jittered;
 use crate::client::{Conditional, RingClient};
-use crate::error::Error;
-use crate::refusal::RefusalKind;
-use crate::retry::jittered;
 use crate::store::placement::Key;
 use crate::store::types::MAX_WAIT;
 use crate::sys::{self, Instant, process, random_bits, thread};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::claim::{Claim, Grant, RETRY_PAUSE};
-use crate::retry::jittered;
+use crate::base::retry::jittered;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard};
 
 /// The number of renewals within one time to live.

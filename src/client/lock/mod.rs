@@ -18,8 +18,8 @@ use self::claim::Claim;
 use self::lease::Lease;
 use super::RingClient;
 use super::topology::Target;
+use crate::base::error::Error;
 use crate::diststore::TStoreSyncClient;
-use crate::error::Error;
 use crate::store::features::Feature;
 use crate::sys::thread;
 

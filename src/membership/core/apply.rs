@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Membership;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use super::Membership;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::action::{Action, Call, Purpose, Request, Token};
 use crate::membership::config;
 use crate::membership::gossip::Gossip;

@@ -36,7 +36,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::{Contact, IndirectProbe, Membership};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::action::{Call, Failure, Purpose, Request};
 use crate::membership::config;
 use crate::membership::event::EventKind;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Membership, Now};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::action::{Action, Call, Failure, Outcome, Purpose, Reply, Token};
 use crate::membership::config;
 use crate::membership::event::EventKind;

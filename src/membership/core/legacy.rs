@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use super::Membership;
 use super::schedule::COMPARE_AFTER;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::action::{Call, Failure, Purpose, Request};
 use crate::membership::config;
 use crate::membership::event::EventKind;

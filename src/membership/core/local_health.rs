@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::config::{LATE_MEMORY, MAX_PATIENCE, ONE_WAY_TIME};
 
 const WORST_SCORE: u32 = MAX_PATIENCE - 1;

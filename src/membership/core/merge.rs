@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Membership, Now};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::action::{Call, Failure, Purpose};
 use crate::membership::config;
 use crate::membership::event::{EventKind, RejectReason};

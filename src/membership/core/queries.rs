@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Contact, Membership};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::config;
 use crate::membership::member::{Member, Status};
 

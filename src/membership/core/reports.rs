@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use super::Membership;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::config;
 use crate::membership::event::{Event, EventKind, RejectReason};
 use crate::membership::tags::Tags;

@@ -6,11 +6,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use super::Membership;
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::base::rng::Rng;
 use crate::membership::action::Purpose;
 use crate::membership::config;
 use crate::membership::member::Status;
-use crate::membership::rng::Rng;
 
 /// The number of seeds that a node calls at once while it knows no other member. At least one of them
 /// is likely to be running.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::location::Location;
+use crate::base::location::Location;
 
 /// Deadlines by location.
 #[derive(Debug, Clone, Default)]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{Membership, Now};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::membership::member::{Member, Status};
 
 impl Membership {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::diagnosis::{Diagnosis, Fault, Sample, Summary, diagnose};
 use super::news::printable_fault;
 use super::timing::{EXAMINATION_TIMEOUT, PROBE_SPACING, PROBES, VOTE_TIME};
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::locator::HealthFinding;
 use crate::node::Node;
-use crate::parallel::parallel_map;
 use crate::sys::{Condvar, Instant, Mutex, thread, wait_while};
 
 /// The number of peers with which a member is compared, besides the examiner itself.

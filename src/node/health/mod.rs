@@ -65,7 +65,7 @@ use self::probation::OwnHealth;
 pub use self::probe::Vitals;
 use self::review::Reviews;
 use super::Node;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::sys::Mutex;
 
 /// The state of a node's health checks. Each lock is held briefly, and never during a call.

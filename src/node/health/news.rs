@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use log::Level;
 
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::locator;
 use crate::membership::Gossip;
 use crate::node::Node;

@@ -4,10 +4,10 @@ use log::debug;
 
 use super::news::printable_fault;
 use super::timing::{EXAMINATION_TIMEOUT, PROBE_TIMEOUT};
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::locator::{HealthFinding, LocatorSyncClient, TLocatorSyncClient};
 use crate::node::Node;
-use crate::parallel::parallel_map;
 use crate::rpc::dialer::Timeouts;
 
 /// The number of members that vote. It bounds the cost of a review in a cluster of any size.

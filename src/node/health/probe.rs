@@ -6,8 +6,8 @@ use log::debug;
 
 use super::diagnosis::{Answer, Sample};
 use super::timing::PROBE_TIMEOUT;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::locator::{HealthProbeReply, LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::node::Node;
 use crate::rpc::dialer::Timeouts;

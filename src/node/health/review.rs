@@ -11,7 +11,7 @@ use super::timing::{
     EXAMINATIONS, MAX_REVIEW_PAUSE, PROBE_TIMEOUT, REVIEW_PAUSE_PER_MEMBER, SCREENING_PAUSE,
     VOTE_TIME,
 };
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::locator::TLocatorSyncClient;
 use crate::node::Node;
 use crate::sys::{Instant, thread};

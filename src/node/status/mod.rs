@@ -5,14 +5,14 @@ pub mod table;
 
 use log::warn;
 
-use crate::discover::reaches;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
 use crate::diststore::StoreSyncClient;
-use crate::error::Error;
-use crate::location::Location;
 use crate::locator::TBaseSyncClient;
-use crate::parallel::parallel_map;
-use crate::plural::counted;
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
+use crate::rpc::discover::reaches;
 
 /// The maximum number of status calls in flight at the same time.
 pub const PARALLEL: usize = 32;

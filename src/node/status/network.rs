@@ -8,8 +8,8 @@ mod query;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::hash_ring::HashRing;
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::hashing::hash_ring::HashRing;
 use crate::membership::{Gossip, Member, MemberTable};
 
 pub(crate) use output::member_json;

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use clap::Args;
 use log::warn;
 
-use crate::bulk::keys::{Escapes, Keys};
-use crate::cli;
-use crate::error::Error;
+use crate::base::error::Error;
+use crate::client::bulk::keys::{Escapes, Keys};
+use crate::programs::cli;
 use crate::store::limits::MAX_KEY;
 
 #[derive(Args)]

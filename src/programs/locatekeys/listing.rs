@@ -6,8 +6,8 @@ use std::mem;
 use serde_json::{json, to_vec};
 
 use super::share::Share;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 
 /// The maximum memory, in bytes, that `--follow` uses to remember keys.
 const MAX_KEPT: usize = 1 << 30;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::retry::jittered;
 use crate::locator::{LocatorSyncClient, TLocatorSyncClient};
 use crate::membership::{Gossip, Tags, networks_fit};
-use crate::retry::jittered;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::sys::{Instant, thread};
 

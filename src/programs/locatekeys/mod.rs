@@ -23,8 +23,8 @@ use self::input::Input;
 use self::listing::{Format, Listing};
 use self::members::Watcher;
 use self::share::{Selection, Share};
-use crate::cli::{self, ClientOptions};
-use crate::error::Error;
+use crate::base::error::Error;
+use crate::programs::cli::{self, ClientOptions};
 use crate::sys::{Instant, Mutex, thread};
 
 /// The maximum time that output stays in the buffer, in milliseconds.

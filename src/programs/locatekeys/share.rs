@@ -7,11 +7,11 @@ use clap::Args;
 use log::warn;
 
 use super::members::Members;
-use crate::error::Error;
-use crate::hash_ring::{HashRing, point};
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::hashing::hash_ring::{HashRing, point};
+use crate::hashing::rendezvous::{self, Rendezvous, Weight};
 use crate::membership::Tags;
-use crate::rendezvous::{self, Rendezvous, Weight};
 
 /// The maximum number of members that an error message lists.
 const NAMED: usize = 5;

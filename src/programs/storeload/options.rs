@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::Parser;
 use encoding_rs::Encoding;
 
-use crate::bulk::format::{Format, ReadOptions};
-use crate::cli::{self, ClientOptions};
-use crate::error::Error;
+use crate::base::error::Error;
+use crate::client::bulk::format::{Format, ReadOptions};
+use crate::programs::cli::{self, ClientOptions};
 
 /// The heading of the options that describe the file.
 const FILE: &str = "File";

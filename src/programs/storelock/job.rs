@@ -19,7 +19,7 @@ use nix::sys::wait::{WaitStatus, wait};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 
 use super::launch;
-use crate::cli::{self, Signals};
+use crate::programs::cli::{self, Signals};
 use crate::sys::Instant;
 
 /// How long processes may outlive a command that was told to stop, before the user hears of them.

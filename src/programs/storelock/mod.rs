@@ -13,8 +13,8 @@ use log::error;
 use nix::sys::signal::Signal;
 
 use self::job::{Exit, Job};
-use crate::cli::{self, ClientOptions};
 use crate::client::{Lock, RingClient};
+use crate::programs::cli::{self, ClientOptions};
 use crate::store::placement::Key;
 use crate::sys::Instant;
 

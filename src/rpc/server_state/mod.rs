@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use log::{debug, warn};
 
 use self::eviction::ConnectionTable;
-use crate::log_limit::LogLimiter;
-use crate::plural::counted;
+use crate::base::log_limit::LogLimiter;
+use crate::base::plural::counted;
+use crate::base::shutdown::Shutdown;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::method_times::MethodTimes;
 use crate::rpc::stats::{CloseReason, Counters};
 use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::Identity;
 use crate::rpc::tunnel::Tunnels;
-use crate::shutdown::Shutdown;
 use crate::sys::{Condvar, Mutex, TcpStream};
 
 /// The limits, the open connections, the counters and the stop switch of one server.

@@ -16,7 +16,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::error::Error;
+use crate::base::error::Error;
 use crate::rpc::tls::errors::certificate_problem;
 use crate::rpc::tls::expiry;
 use crate::rpc::tls::files::{Files, unusable};

@@ -1,13 +1,13 @@
 //! Turns TLS failures into error messages that say what to do.
 //!
 //! The Thrift crate keeps only the text of a failed read. Each message therefore starts with
-//! [`TLS_MARK`], by which [`Error`](crate::error::Error) recognizes a TLS failure.
+//! [`TLS_MARK`], by which [`Error`](crate::base::error::Error) recognizes a TLS failure.
 
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-use crate::error::TLS_MARK;
+use crate::base::error::TLS_MARK;
 
 /// The error message for a process without TLS that receives TLS data.
 pub(crate) const UNEXPECTED: &str = "TLS is enabled on only one side of this connection: give --tls-cert, --tls-key and \

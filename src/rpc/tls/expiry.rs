@@ -11,7 +11,7 @@ use rustls::CertificateError::ExpiredContext;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 
-use crate::plural::counted;
+use crate::base::plural::counted;
 
 /// An hour and a day, in seconds.
 const HOUR: u64 = 3_600;

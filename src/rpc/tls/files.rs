@@ -11,7 +11,7 @@ use std::path::{self, Path, PathBuf};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::error::Error;
+use crate::base::error::Error;
 
 /// The maximum size of a file, in bytes.
 const MAX_SIZE: u64 = 4 << 20;

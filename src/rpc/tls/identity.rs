@@ -32,14 +32,14 @@ use log::{info, warn};
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConnection, ServerConnection};
 
-use crate::error::Error;
+use crate::base::error::Error;
+use crate::base::shutdown::Shutdown;
 use crate::rpc::timed::Timed;
 use crate::rpc::tls::credentials::Credentials;
 use crate::rpc::tls::expiry::date;
 use crate::rpc::tls::files::{Files, unusable};
 use crate::rpc::tls::stream::TlsStream;
 use crate::rpc::watch::Watch;
-use crate::shutdown::Shutdown;
 use crate::sys::{ArcSwap, Instant, Mutex, TcpStream};
 
 /// How often a node reads its files.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::view::View;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore::StoreSyncClient;
-use crate::error::Error;
-use crate::location::Location;
 use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;
 use crate::store::types::{

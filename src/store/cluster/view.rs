@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::StoreError;
+use crate::base::retry::jittered;
+use crate::base::shutdown::Shutdown;
 use crate::node::Node;
-use crate::refusal::StoreError;
-use crate::retry::jittered;
-use crate::shutdown::Shutdown;
 use crate::store::consensus::Agreement;
 use crate::store::features::{FEATURE_LEVEL, Feature};
 use crate::store::placement::{Key, NodeId};

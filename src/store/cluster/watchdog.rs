@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use super::peers::Peers;
 use super::view::View;
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::store::storage::Storage;
 use crate::sys::Instant;
 

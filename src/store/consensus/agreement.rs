@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 
 use super::state::LeaseStatus;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::NodeId;
 use crate::sys::Instant;
 

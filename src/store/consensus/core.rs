@@ -20,7 +20,7 @@ use super::paxos::{Ballot, PaxosState};
 use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS, TIE_BREAKER_SILENCE_MS};
 use super::report::Report;
 use super::state::{LeaseStatus, LocalView, Promises};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::NodeId;
 
 /// The consensus state of one node.

@@ -15,8 +15,8 @@ use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TSerializabl
 use super::configuration::Voter;
 use super::state::Promises;
 use super::wire::{from_promises, to_promises};
+use crate::base::error::Error;
 use crate::diststore as wire;
-use crate::error::Error;
 use crate::store::placement::NodeId;
 use crate::sys::{is_out_of_space, sync_all, sync_directory};
 

@@ -9,7 +9,7 @@ use super::configuration::{
 };
 use super::peer_reports::PeerReports;
 use super::report::Report;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::NodeId;
 
 /// The information from which a node plans the next configuration.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::configuration::{Configuration, Voter};
 use super::paxos::PaxosState;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::NodeId;
 
 /// What gossip and the store on this node currently know. The core receives it with every tick.

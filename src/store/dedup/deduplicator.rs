@@ -31,9 +31,9 @@ use log::debug;
 
 use super::result_cache::{ResultCache, WriteStatus};
 use super::sums::Sums;
+use crate::base::parallel::parallel_map;
+use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::parallel::parallel_map;
-use crate::refusal::RefusalKind;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;

@@ -27,8 +27,8 @@ use super::engine::{Engine, SyncMode};
 use super::room::{Budget, Need, Room};
 use super::row::Change;
 use super::sync_timer::SyncTimer;
-pub use crate::refusal::IS_FULL;
-use crate::refusal::StoreError;
+pub use crate::base::refusal::IS_FULL;
+use crate::base::refusal::StoreError;
 use crate::store::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
 

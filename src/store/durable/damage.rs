@@ -26,7 +26,7 @@ use log::warn;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::journal::journals;
-use crate::plural::counted;
+use crate::base::plural::counted;
 use crate::sys::{sync_all, sync_data};
 
 /// The directory that contains the keyspaces.

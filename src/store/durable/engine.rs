@@ -27,7 +27,7 @@ use super::reclaimer::{Motive, Reclaimer};
 use super::room::Room;
 use super::row::{Change, Stored, decode};
 use super::waste::{Activity, Footprint, Reviews};
-use crate::parallel::parallel_map;
+use crate::base::parallel::parallel_map;
 use crate::store::table::STRIPES;
 use crate::sys::{Instant, Mutex, free_bytes, is_out_of_space};
 

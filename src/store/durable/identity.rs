@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::location::Location;
+use crate::base::location::Location;
 
 /// The node that last saved its state in a directory, and where the node and the directory were then.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,6 +1,6 @@
 //! Decodes the fast-path calls and encodes their replies, in Thrift's binary protocol.
 
-use crate::refusal::StoreError;
+use crate::base::refusal::StoreError;
 use crate::store::versions::Entry;
 
 /// The names of the methods.
@@ -211,8 +211,8 @@ mod tests {
     use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol};
 
     use super::*;
+    use crate::base::refusal::RefusalKind;
     use crate::diststore::{Refused, StoreSyncClient, TStoreSyncClient};
-    use crate::refusal::RefusalKind;
     use crate::store::versions::Value;
     use crate::store::wire::to_read_result;
 

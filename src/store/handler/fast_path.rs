@@ -17,7 +17,7 @@ use super::codec::{
     FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
     put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
 };
-use crate::refusal::RefusalKind;
+use crate::base::refusal::RefusalKind;
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
 use crate::store::lookup::Lookup;

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value;
 
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore as wire;
-use crate::error::Error;
-use crate::http::Source;
-use crate::http::metrics::Metrics;
-use crate::location::Location;
 use crate::node::Node;
+use crate::service::http::Source;
+use crate::service::http::metrics::Metrics;
 use crate::store::identity::Claim;
 use crate::store::moving::members::is_decision_due;
 use crate::store::moving::status_exchange::MEMBERS_TIMEOUT;

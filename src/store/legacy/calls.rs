@@ -12,9 +12,9 @@ use log::debug;
 
 use super::lag_tracker::LagTracker;
 use super::puts::{WaitingPut, WaitingPuts};
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::error::Error;
-use crate::location::Location;
 use crate::locator;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
 use crate::rpc::dialer::Timeouts;

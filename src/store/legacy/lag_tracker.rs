@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::hash_ring::HashRing;
-use crate::location::Location;
+use crate::base::location::Location;
+use crate::hashing::hash_ring::HashRing;
 use crate::membership::{Member, Status};
 use crate::store::placement::Key;
 use crate::store::versions::{Entry, written_at};

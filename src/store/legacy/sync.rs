@@ -7,10 +7,10 @@ use log::{debug, info};
 
 use super::calls::{HANDOVER_TIMEOUTS, LegacyNodes, TIMEOUTS};
 use super::lag_tracker::Lag;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
-use crate::error::Error;
-use crate::location::Location;
-use crate::plural::counted;
 use crate::rpc::dialer::Timeouts;
 use crate::store::placement::Key;
 use crate::store::rebalance::Phase;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use log::debug;
 
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore::TStoreSyncClient;
-use crate::error::Error;
-use crate::location::Location;
 use crate::node::Node;
 use crate::rpc::batcher::{Batcher, Item, OnReply};
 use crate::rpc::pool::Pool;

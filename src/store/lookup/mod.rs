@@ -23,10 +23,10 @@ use std::time::Duration;
 use log::debug;
 
 use self::forwarder::{ReadForwarder, ReadReply, ReadRequest};
-use crate::batches::fitting;
+use crate::base::batches::fitting;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::retry::until_done;
 use crate::diststore::TStoreSyncClient;
-use crate::refusal::{RefusalKind, StoreError};
-use crate::retry::until_done;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::error::Error;
+use crate::base::error::Error;
 use crate::membership::Status;
 use crate::node::Node;
 use crate::store::cluster::peers::Peers;

@@ -14,9 +14,9 @@ use std::time::Duration;
 use log::{debug, info};
 
 use super::source::MIN_COMPARED_BY_STRIPE;
+use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
-use crate::parallel::parallel_map;
-use crate::plural::counted;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::{Throttle, yield_to_clients};
 use crate::store::cluster::view::View;

@@ -10,12 +10,12 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::members::Members;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
+use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::error::Error;
-use crate::location::Location;
-use crate::parallel::parallel_map;
-use crate::plural::counted;
-use crate::retry::jittered;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;

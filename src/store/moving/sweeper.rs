@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use log::{debug, info};
 
-use crate::plural::counted;
+use crate::base::plural::counted;
 use crate::store::cluster::view::View;
 use crate::store::durable::row::Change;
 use crate::store::legacy::LegacyNodes;

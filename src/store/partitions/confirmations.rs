@@ -12,8 +12,8 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::quorum::Quorum;
+use crate::base::parallel::parallel_map;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::parallel::parallel_map;
 use crate::rpc::pool::Pool;
 use crate::store::cluster::view::View;
 use crate::store::placement::NodeId;

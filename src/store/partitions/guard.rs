@@ -12,8 +12,8 @@ use log::warn;
 
 use super::confirmations::Confirmations;
 use super::hidden_keys::HiddenKeys;
-use crate::location::Location;
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;

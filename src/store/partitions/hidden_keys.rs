@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::location::Location;
-use crate::plural::counted;
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::placement::Key;
 use crate::store::rebalance::Routing;

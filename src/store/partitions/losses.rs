@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use log::{debug, warn};
 
-use crate::location::Location;
-use crate::plural::counted;
+use crate::base::location::Location;
+use crate::base::plural::counted;
 use crate::store::cluster::view::View;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::Table;

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::rebalance::Routing;
 

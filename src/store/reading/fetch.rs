@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use log::debug;
 
-use crate::refusal::StoreError;
+use crate::base::refusal::StoreError;
 use crate::store::cluster::view::View;
 use crate::store::lookup::{Lookup, cut_to_reply};
 use crate::store::partitions::guard::PartitionGuard;

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use log::{debug, warn};
 
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
-use crate::error::Error;
-use crate::location::Location;
-use crate::parallel::parallel_map;
 use crate::store::cluster::throttle::yield_to_clients;
 use crate::store::placement::{Key, Placement};
 use crate::store::table::{Cursor, STRIPES, stripe_of};

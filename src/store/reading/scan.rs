@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyRange, ListedKey, ScannedKeys, SortedKeys};
-use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::lookup::Lookup;

@@ -8,8 +8,8 @@
 
 use super::network_scan::{Members, Network};
 use super::scan::size;
+use crate::base::error::Error;
 use crate::diststore::{KeyRange, ListedKey, SortedKeys, TStoreSyncClient};
-use crate::error::Error;
 use crate::store::cluster::throttle::yield_to_clients;
 use crate::store::table::SMALL_PAGE;
 use crate::store::types::Client;

@@ -11,7 +11,7 @@
 use std::iter;
 
 use super::state::{Authority, Rebalance};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::Key;
 
 impl Rebalance {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::state::Rebalance;
 use super::status::Phase;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::{Entry, written_at};
 

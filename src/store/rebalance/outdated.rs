@@ -10,7 +10,7 @@
 //! the former members gone, which accepts them.
 
 use super::state::Rebalance;
-use crate::location::Location;
+use crate::base::location::Location;
 
 impl Rebalance {
     /// Records that this node is out of service, so that the other members continue without it.

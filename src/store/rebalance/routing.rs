@@ -12,7 +12,7 @@ use super::Phase;
 use super::gaps::Gap;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::features::Feature;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::versions::{Entry, writer_of};

@@ -109,7 +109,7 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    use crate::location::Location;
+    use crate::base::location::Location;
 
     fn sequence() -> WriteSequence {
         let location = Location::new("10.0.0.1", 1).unwrap();

@@ -3,7 +3,7 @@
 use std::iter;
 
 use super::Routing;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::{Key, NodeId};
 
 impl Routing {

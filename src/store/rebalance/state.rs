@@ -9,7 +9,7 @@ use super::routing::Routing;
 use super::saved::{DiskState, Restored};
 use super::status::{Phase, RebalanceStatus};
 use super::ticket::WriteCounter;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::table::Cursor;
 

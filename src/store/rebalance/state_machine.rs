@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::saved::Saved;
 use super::state::{Authority, MemberSnapshot, Rebalance};
 use super::status::Phase;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::{NodeId, Placement};
 
 /// The maximum number of processes (runs of this node) that a status or a data directory lists.

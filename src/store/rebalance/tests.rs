@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{MemberSnapshot, Phase, Rebalance};
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::partitions::quorum::Quorum;
 use crate::store::placement::{Key, NodeId};
 

@@ -245,7 +245,7 @@ impl Rebalance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::location::Location;
+    use crate::base::location::Location;
 
     fn node(port: u16) -> NodeId {
         NodeId::new(Location::new("127.0.0.1", port).unwrap(), 1)

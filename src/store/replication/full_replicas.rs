@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use arc_swap::ArcSwap;
 
 use super::key_writes::KeyWrites;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::TStoreSyncClient;
-use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::peers::Peers;
 use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;

@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::placement::{Key, KeyBytes, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::request::{PendingWrite, Sum, WriteId, WriteOutcome};

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
-use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::skipped::Skipped;

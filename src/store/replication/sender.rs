@@ -5,10 +5,10 @@ use std::sync::Arc;
 use log::debug;
 
 use super::key_writes::KeyWrites;
-use crate::batches::batches;
+use crate::base::batches::batches;
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::location::Location;
-use crate::refusal::{RefusalKind, StoreError};
 use crate::rpc::fanout::call_all;
 use crate::store::cluster::peers::Peers;
 use crate::store::placement::NodeId;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::coordinator::Coordinator;
 use super::execution::Execution;
 use super::replay::start_replays;
-use crate::refusal::{NOT_IN_TIME, RefusalKind};
+use crate::base::refusal::{NOT_IN_TIME, RefusalKind};
 use crate::store::cluster::view::View;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::diststore::{HeldCopy, TStoreSyncClient};
-use crate::error::Error;
-use crate::hash_ring::HashRing;
-use crate::location::Location;
+use crate::hashing::hash_ring::HashRing;
 use crate::locator::TLocatorSyncClient;
 use crate::node::status::table::{cell, table};
 use crate::node::status::{PARALLEL, call};
-use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::wire::node_ids;

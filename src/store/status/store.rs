@@ -5,14 +5,14 @@ mod output;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::diststore::{NodeStats, Phase, TStoreSyncClient};
-use crate::error::Error;
-use crate::hash_ring::HashRing;
-use crate::location::Location;
+use crate::hashing::hash_ring::HashRing;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Gossip, Status, Tags};
 use crate::node::status::{PARALLEL, call};
-use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
 use crate::store::placement::{zone_of, zones};
 use crate::store::table::COUNTED;

@@ -221,7 +221,7 @@ impl PendingFromPrimary {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::location::Location;
+    use crate::base::location::Location;
 
     fn node(port: u16) -> NodeId {
         NodeId::new(Location::new("10.0.0.1", port).unwrap(), 1)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::row::OVERHEAD;
 use super::*;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::versions::Value;
 

@@ -10,9 +10,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::StoreSyncClient;
-use crate::location::Location;
-use crate::refusal::{RefusalKind, StoreError};
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::pool::Pool;
 use crate::store::cluster::view::View;

@@ -14,9 +14,9 @@ use std::time::Duration;
 use log::debug;
 
 use super::admission::{Admission, over_limit};
+use crate::base::refusal::StoreError;
+use crate::base::retry::jittered;
 use crate::diststore::{CommittedKeys, TStoreSyncClient};
-use crate::refusal::StoreError;
-use crate::retry::jittered;
 use crate::store::cluster::view::View;
 use crate::store::placement::{NodeId, Placement};
 use crate::store::storage::Storage;

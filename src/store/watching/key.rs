@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::Admission;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::retry::jittered;
 use crate::diststore::{ReadResult, TStoreSyncClient};
-use crate::refusal::{RefusalKind, StoreError};
-use crate::retry::jittered;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::features::Feature;

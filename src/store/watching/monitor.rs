@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::admission::Admission;
 use super::prefix::PrefixWaits;
-use crate::location::Location;
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex, thread};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::admission::{Admission, over_limit};
 use super::feed::Feed;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::ChangedKeys;
-use crate::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
 use crate::store::storage::key_log::Place;

@@ -7,10 +7,10 @@ mod rebalance;
 mod updates;
 mod writes;
 
+use crate::base::location::Location;
+use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire};
-use crate::location::Location;
 use crate::locator;
-use crate::refusal::RefusalKind;
 use crate::store::limits::StoreLimits;
 use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::{Cursor, Page, STRIPES, stripe_of};

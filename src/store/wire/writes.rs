@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{DecodeError, from_key_value};
+use crate::base::refusal::StoreError;
 use crate::diststore as wire;
-use crate::refusal::StoreError;
 use crate::store::request::{
     Condition, Executed, Lifetime, PendingWrite, SentTo, Sum, WriteId, WriteIds, WriteOutcome,
     WriteReply, WriteRequest,

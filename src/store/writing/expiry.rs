@@ -20,7 +20,7 @@ use std::time::Duration;
 use log::debug;
 
 use super::writer::Writer;
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::cluster::view::View;
 use crate::store::placement::Key;
 use crate::store::rebalance::ReadRoute;

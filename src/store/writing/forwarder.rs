@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use super::primary_clocks::PrimaryClocks;
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::error::Error;
-use crate::location::Location;
 use crate::rpc::batcher::{Batcher, Item, OnReply};
 use crate::rpc::pool::Pool;
 use crate::store::placement::NodeId;

@@ -12,7 +12,7 @@ use log::{debug, warn};
 
 use super::primary::Primary;
 use super::writer::Writer;
-use crate::refusal::StoreError;
+use crate::base::refusal::StoreError;
 use crate::store::cluster::view::View;
 use crate::store::legacy::{LegacyNodes, WaitingPut};
 use crate::store::lookup::Lookup;

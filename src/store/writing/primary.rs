@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::batch::{LockedKey, TicketedKey, WriteBatch};
-use crate::refusal::RefusalKind;
+use crate::base::refusal::RefusalKind;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;

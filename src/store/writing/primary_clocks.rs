@@ -87,7 +87,7 @@ impl Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::location::Location;
+    use crate::base::location::Location;
 
     #[test]
     fn a_converted_time_is_the_last_reading_plus_the_time_since_then() {

@@ -18,10 +18,10 @@ use log::debug;
 
 use super::forwarder::{SendMode, WriteForwarder};
 use super::primary::Primary;
-use crate::collector::Collector;
-use crate::error::Error;
-use crate::location::Location;
-use crate::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
+use crate::base::collector::Collector;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
 use crate::rpc::batcher::OnReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Agreement, MemberStatus, NetworkStatus};
+use crate::base::plural::counted;
 use crate::membership::Member;
 use crate::node::status::table::{cell, list, percent, table};
-use crate::plural::counted;
 
 /// The columns of the table, with their alignments.
 const HEADS: [&str; 7] = [

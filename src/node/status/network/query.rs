@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Agreement, NetworkStatus, Reply, live};
-use crate::error::Error;
-use crate::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Gossip, MemberTable};
 use crate::node::status::{PARALLEL, call};
-use crate::parallel::parallel_map;
 use crate::rpc::dialer::Dialer;
 use crate::sys::thread;
 

@@ -10,7 +10,7 @@
 //! only how soon a report arrives, and never what it means.
 
 use super::Core;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::consensus::configuration::VotingMember;
 use crate::store::consensus::peer_reports::CONTACT_MS;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Core;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::consensus::configuration::{
     Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
 };

@@ -24,7 +24,7 @@
 use std::collections::BTreeSet;
 
 use super::Core;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::consensus::configuration::{Voter, VotingMember};
 use crate::store::consensus::report::{Relayed, Report};
 

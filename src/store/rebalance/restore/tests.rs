@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::location::Location;
+use crate::base::location::Location;
 use crate::store::rebalance::{MemberSnapshot, Phase};
 
 fn node(port: u16, generation: i64) -> NodeId {

@@ -4,10 +4,10 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::{NodeStatus, StoreStatus, printable};
+use crate::base::location::Location;
+use crate::base::plural::counted;
 use crate::diststore::{NodeStats, Phase, ServerStats};
-use crate::location::Location;
 use crate::node::status::table::{cell, list, percent, table};
-use crate::plural::counted;
 use crate::rpc::stats::close_counts;
 
 /// The columns of the table, with their alignments.

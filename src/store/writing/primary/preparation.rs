@@ -5,7 +5,7 @@ use smallvec::smallvec;
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
-use crate::refusal::StoreError;
+use crate::base::refusal::StoreError;
 use crate::store::rebalance::WriteTicket;
 use crate::store::replication::execution::{Appended, Execution};
 use crate::store::replication::key_writes::KeyWrites;

@@ -11,7 +11,7 @@
 
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
-use crate::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::features::Feature;
 use crate::store::placement::Key;
 use crate::store::request::{Condition, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};

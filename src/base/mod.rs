@@ -1,0 +1,13 @@
+//! What all layers need: addresses, errors, and small helpers for threads, retries and messages.
+
+pub(crate) mod batches;
+pub(crate) mod collector;
+pub mod error;
+pub mod location;
+pub(crate) mod log_limit;
+pub mod parallel;
+pub mod plural;
+pub mod refusal;
+pub mod retry;
+pub(crate) mod rng;
+pub mod shutdown;

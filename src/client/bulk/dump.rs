@@ -1,0 +1,179 @@
+//! Exports all key-value pairs of a store. Nodes may join and leave while the export runs.
+//!
+//! Every key that exists for the whole duration of the dump is exported exactly once (see `client::scan`).
+//! A pair that is written during the dump may or may not be included. Keys that are stored only on legacy
+//! nodes are not included.
+
+use std::io::Write;
+
+use super::json::{self, hex};
+use super::marks::Mark;
+use super::progress::Progress;
+use super::table::DUMP_HEADER;
+use super::tsv;
+use crate::base::error::Error;
+use crate::client::ring::RingClient;
+use crate::client::scan::Scan;
+use crate::hashing::hash_ring::point;
+use crate::store::reading::network_scan::Chunk;
+use crate::store::reading::scan::size;
+use crate::store::table::STRIPES;
+
+/// The most bytes of pairs with a prefix that a dump sorts in memory.
+const MAX_SORTED: usize = 32 * 1024 * 1024;
+
+/// The output formats of a dump. Each of them can represent arbitrary bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum DumpFormat {
+    /// One line per pair: the key, a tab and the value. Special characters are escaped with a backslash
+    Tsv,
+    /// The columns key, value, expires_at and encoding. If a pair is not text, its key and value are written
+    /// in hexadecimal and its encoding is `hex`
+    Csv,
+    /// One JSON object per line, with the fields key, value and expires_at. A key or value that is not text is
+    /// written in hexadecimal, in the field key_hex or hex
+    #[value(alias = "jsonl")]
+    Json,
+}
+
+impl DumpFormat {
+    /// Returns the text that precedes the first pair. Only CSV has a header.
+    pub(super) fn header(self) -> String {
+        match self {
+            DumpFormat::Csv => DUMP_HEADER.join(",") + "\n",
+            _ => String::new(),
+        }
+    }
+
+    pub(super) fn encode(
+        self,
+        key: &[u8],
+        value: &[u8],
+        expires_at: Option<i64>,
+        lines: &mut Vec<u8>,
+    ) {
+        match self {
+            DumpFormat::Tsv => tsv::encode(key, value, expires_at, lines),
+            DumpFormat::Csv => lines.extend(csv_row(key, value, expires_at).into_bytes()),
+            DumpFormat::Json => json::encode(key, value, expires_at, lines),
+        }
+    }
+}
+
+/// Writes all pairs of a store to `output` in the [`tsv`] format, ordered by the positions of their keys on
+/// the ring. The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
+///
+/// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
+/// [`STRIPES`].
+///
+/// # Errors
+/// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
+/// within two minutes, or if some keys may be on the other side of a network partition.
+pub fn dump(client: &RingClient, output: impl Write, progress: &Progress) -> Result<(), Error> {
+    dump_as(DumpFormat::Tsv, false, b"", client, output, progress)
+}
+
+/// Works like [`dump`], but writes the given format, and only the keys that start with `prefix`. If `is_marked`
+/// is true, it also writes a begin marker and an end marker, which let a reader detect a truncated file.
+pub(crate) fn dump_as(
+    format: DumpFormat,
+    is_marked: bool,
+    prefix: &[u8],
+    client: &RingClient,
+    mut output: impl Write,
+    progress: &Progress,
+) -> Result<(), Error> {
+    let line = |mark: Mark| match is_marked {
+        true => mark.line(format == DumpFormat::Json),
+        false => String::new(),
+    };
+    write!(output, "{}{}", line(Mark::Begin), format.header()).map_err(Error::Output)?;
+    let mut count = 0;
+    let mut write_chunk = |chunk: Chunk| {
+        let mut pairs = chunk.keys;
+        pairs.sort_unstable();
+        pairs.sort_by_cached_key(|pair| point(&pair.key));
+        let mut lines = Vec::new();
+        for pair in &pairs {
+            let value = pair.value.as_deref().unwrap_or_default();
+            format.encode(&pair.key, value, pair.expires_at, &mut lines);
+        }
+        output.write_all(&lines).map_err(Error::Output)?;
+        progress.add(pairs.len(), chunk.stripes);
+        count += pairs.len() as u64;
+        Ok::<(), Error>(())
+    };
+    if let Some(all) = read_if_few(client, prefix)? {
+        write_chunk(all)?;
+    } else {
+        let mut scan = Scan::by_stripes(client, prefix, true);
+        while let Some(chunk) = scan.next_chunk()? {
+            write_chunk(chunk)?;
+        }
+    }
+    write!(output, "{}", line(Mark::End(count))).map_err(Error::Output)?;
+    output.flush().map_err(Error::Output)
+}
+
+/// Returns true if the store has a key that starts with `prefix`.
+pub(crate) fn has_keys(client: &RingClient, prefix: &[u8]) -> Result<bool, Error> {
+    let mut scan = Scan::new(client, prefix, false);
+    while let Some(chunk) = scan.next_chunk()? {
+        if !chunk.keys.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns true if `text` has no lines other than those that a dump without pairs can have.
+pub(crate) fn is_empty_dump(text: &[u8]) -> bool {
+    let header = DumpFormat::Csv.header();
+    text.split_inclusive(|byte| *byte == b'\n')
+        .all(|line| line == header.as_bytes() || Mark::of(line.trim_ascii_end()).is_some())
+}
+
+/// Reads all pairs with a prefix as one chunk, without walking through the other keys. Such pairs arrive in byte
+/// order, so they can only be written in ring order if they all fit into memory. Returns `None` if they do not.
+fn read_if_few(client: &RingClient, prefix: &[u8]) -> Result<Option<Chunk>, Error> {
+    if prefix.is_empty() {
+        return Ok(None);
+    }
+    let (mut scan, mut keys, mut bytes) = (Scan::new(client, prefix, true), Vec::new(), 0);
+    while let Some(chunk) = scan.next_chunk()? {
+        bytes += chunk.keys.iter().map(size).sum::<usize>();
+        if bytes > MAX_SORTED {
+            return Ok(None);
+        }
+        keys.extend(chunk.keys);
+    }
+    let stripes = STRIPES;
+    Ok(Some(Chunk { keys, stripes }))
+}
+
+fn csv_row(key: &[u8], value: &[u8], expires_at: Option<i64>) -> String {
+    let time = expires_at.map(|time| time.to_string()).unwrap_or_default();
+    match (csv_field(key), csv_field(value)) {
+        // An empty key with an empty value is written as `hex`. Otherwise its row would consist only of
+        // commas, and a reader would skip it as an empty row.
+        (Some(key), Some(value)) if key.len() + value.len() > 0 => {
+            format!("{key},{value},{time},\n")
+        }
+        _ => format!("{},{},{time},hex\n", hex(key), hex(value)),
+    }
+}
+
+/// Formats bytes as a CSV field, or returns `None` if they are not text. The field is quoted if it contains a
+/// quote, a line break or any separator that a reader might detect, or if it starts or ends with white space.
+fn csv_field(bytes: &[u8]) -> Option<String> {
+    let is_binary = |c: char| c.is_control() && !"\t\r\n".contains(c) || c == '\u{feff}';
+    let text = str::from_utf8(bytes)
+        .ok()
+        .filter(|text| !text.contains(is_binary))?;
+    Some(
+        match text.contains(['"', ',', ';', '|', '\t', '\r', '\n']) || text.trim() != text {
+            true => format!("\"{}\"", text.replace('"', "\"\"")),
+            false => text.to_owned(),
+        },
+    )
+}

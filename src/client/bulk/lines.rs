@@ -1,0 +1,150 @@
+//! Splits text into numbered lines. Lines may end with LF, CRLF or CR, and one file may mix these endings.
+
+use std::io::{self, BufRead, Cursor, ErrorKind, Read};
+
+use memchr::memchr2;
+
+use super::text::invalid;
+use super::tsv::{BadLine, MAX_LINE};
+use crate::base::error::Error;
+
+/// The size limit of a sample in bytes. The line that reaches the limit is still included in full.
+const SAMPLE_SIZE: usize = 256 * 1024;
+
+/// The error message for a line that must be text but is not valid UTF-8.
+pub(super) const NOT_UTF8: &str =
+    "this is not valid UTF-8: specify the file's encoding, for example --encoding windows-1252";
+
+/// The first lines of a file, which are used to detect its format.
+pub(super) struct Sample {
+    bytes: Vec<u8>,
+    /// The number of lines that were skipped before the sample.
+    skipped: u64,
+    /// True if the sample has no carriage returns. `Pairs::open` also sets this to false if the file has a
+    /// byte-order mark or an encoding other than UTF-8.
+    pub is_unix: bool,
+}
+
+impl Sample {
+    pub fn lines(&self) -> Lines<'_> {
+        Lines {
+            number: self.skipped,
+            ..Lines::new(&self.bytes[..])
+        }
+    }
+
+    /// Returns the lines of the sample that are not blank.
+    pub fn texts(&self) -> Vec<&[u8]> {
+        let lines = self.bytes.split(|byte| matches!(byte, b'\r' | b'\n'));
+        lines.filter(|line| !is_blank(line)).collect()
+    }
+}
+
+/// Reads one line at a time and holds the current line.
+pub(super) struct Lines<'a> {
+    input: Box<dyn BufRead + 'a>,
+    /// The current line, without its line ending.
+    pub text: Vec<u8>,
+    /// The ending of the current line. It is empty if the input ends in the middle of the line.
+    pub end: &'static [u8],
+    /// The number of the current line, starting at 1. After an error, this is the line that could not be read.
+    pub number: u64,
+}
+
+impl<'a> Lines<'a> {
+    pub fn new(input: impl BufRead + 'a) -> Lines<'a> {
+        Lines {
+            input: Box::new(input),
+            text: Vec::new(),
+            end: b"",
+            number: 0,
+        }
+    }
+
+    /// Reads the next line, and returns false at the end of the input. A line longer than [`MAX_LINE`] bytes is
+    /// an error. The rest of such a line is left unread, because it might never end.
+    pub fn advance(&mut self) -> io::Result<bool> {
+        self.text.clear();
+        self.end = b"";
+        self.number += 1;
+        while self.end.is_empty() && self.peek()?.is_some() {
+            let bytes = self.input.fill_buf()?;
+            let length = memchr2(b'\n', b'\r', bytes).unwrap_or(bytes.len());
+            self.text.extend_from_slice(&bytes[..length]);
+            self.end = match bytes.get(length) {
+                Some(b'\n') => b"\n",
+                Some(_) => b"\r",
+                None => b"",
+            };
+            self.input.consume(length + self.end.len());
+            if self.text.len() > MAX_LINE {
+                return Err(invalid(BadLine::TooLong.to_string()));
+            }
+        }
+        if self.end == b"\r" && self.peek()? == Some(b'\n') {
+            self.input.consume(1);
+            self.end = b"\r\n";
+        }
+        Ok(!self.text.is_empty() || !self.end.is_empty())
+    }
+
+    /// Skips the first `skipped` lines and returns a sample with at most `count` non-blank lines. The sampled
+    /// lines are put back, so later calls to `advance` read them again.
+    pub fn sample(&mut self, skipped: u64, mut count: u64) -> io::Result<Sample> {
+        while self.number < skipped && self.advance()? {}
+        let (mut bytes, skipped) = (Vec::new(), self.number);
+        while count > 0 && bytes.len() < SAMPLE_SIZE && self.advance()? {
+            count -= u64::from(!self.is_blank());
+            bytes.extend_from_slice(&self.text);
+            bytes.extend_from_slice(self.end);
+        }
+        let rest = std::mem::replace(&mut self.input, Box::new(io::empty()));
+        self.input = Box::new(Cursor::new(bytes.clone()).chain(rest));
+        self.number = skipped;
+        let is_unix = !bytes.contains(&b'\r');
+        Ok(Sample {
+            bytes,
+            skipped,
+            is_unix,
+        })
+    }
+
+    pub fn is_blank(&self) -> bool {
+        is_blank(&self.text)
+    }
+
+    /// Adds the current line number to an error about the file's content. Returns other errors unchanged.
+    pub fn located(&self, error: Error) -> Error {
+        match error {
+            Error::Usage(why) => Error::Usage(format!("line {}: {why}", self.number)),
+            other => other,
+        }
+    }
+
+    fn peek(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            match self.input.fill_buf() {
+                Ok([first, ..]) => return Ok(Some(*first)),
+                Ok([]) => {
+                    // A terminal reports the end of input only once, and a second read would block.
+                    self.input = Box::new(io::empty());
+                    return Ok(None);
+                }
+                Err(e) if e.kind() == ErrorKind::Interrupted => (),
+                Err(e) => return Err(e),
+            }
+        }
+    }
+}
+
+fn is_blank(line: &[u8]) -> bool {
+    line.iter().all(|byte| *byte == b' ')
+}
+
+/// Converts a read error. Invalid content becomes [`Error::Usage`], and any other failure becomes [`Error::Io`].
+pub(super) fn unreadable(error: io::Error) -> Error {
+    match error.kind() {
+        ErrorKind::InvalidData => Error::Usage(error.to_string()),
+        _ => Error::Io(error),
+    }
+}

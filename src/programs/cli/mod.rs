@@ -1,0 +1,330 @@
+//! Code that all commands share: options, logging, signals, output and exit statuses.
+//!
+//! `-h` is short for `--host`, as it was in the Python program of 2009. Only `--help` prints the help.
+
+mod arguments;
+mod common;
+mod delivery;
+mod exit;
+mod limits;
+mod log;
+mod options;
+mod redis;
+mod signals;
+mod streams;
+mod watch;
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Termination};
+
+use ::log::{error, warn};
+use clap::{Args, Command, FromArgMatches, Parser};
+use serde_json::Value;
+use thrift::server::TProcessor;
+
+use crate::base::error::Error;
+use crate::client::Conditional;
+use crate::client::bulk::keys::{Escapes, Keys};
+use crate::node::Node;
+use crate::service::handler::{LocatorHandler, serve};
+use crate::store::placement::Key;
+use common::CommonOptions;
+
+pub(crate) use arguments::duration;
+pub(crate) use delivery::{Signals, collect_signals, make_abortable};
+pub use exit::{Undo, keeps_waiting, undo_at_end};
+pub(crate) use exit::{cancel_timeout, end_with_reader, say_if_interrupted};
+pub use limits::LimitOptions;
+pub(crate) use options::network_name;
+pub use options::{ClientOptions, NodeOptions, TlsOptions};
+pub(crate) use redis::RedisOptions;
+pub(crate) use signals::{
+    abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
+};
+pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
+pub(crate) use streams::open_file;
+pub use streams::{open, stdout};
+pub use watch::{View, watch};
+
+/// Builds the last paragraph of a client command's `--help`. The first argument describes the statuses below 2.
+/// The second is appended to the description of status 4, and may describe higher statuses.
+macro_rules! client_statuses {
+    ($first:literal, $last:literal) => {
+        concat!(
+            "Exit status: ",
+            $first,
+            "; 2 if the arguments or the input are invalid; 3 if no suitable node can be reached; 4 if \
+             the operation failed or timed out",
+            $last,
+            "."
+        )
+    };
+}
+pub(crate) use client_statuses;
+
+/// Builds the last paragraphs of a node's `--help`. The argument is appended to the description of status 4.
+macro_rules! node_statuses {
+    ($failed:literal) => {
+        concat!(
+            "Signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP make the node leave the cluster gracefully. A \
+             second signal, sent at least half a second later, makes the process exit immediately.\n\n\
+             Exit status: 0 if the node left gracefully; 2 if the arguments are invalid or the port is in \
+             use; 3 if no suitable peer can be reached; 4 if the host does not have the address to \
+             listen on or ran out of a resource",
+            $failed,
+            "; 130 if a second signal forced the exit."
+        )
+    };
+}
+
+/// The `--help` paragraph about the exit statuses of a client command.
+pub const STATUSES: &str = client_statuses!("0 on success", "");
+
+/// The `--help` paragraph about the exit statuses of a command that reads keys.
+pub const KEY_STATUSES: &str = client_statuses!("0 on success; 1 if a key does not exist", "");
+
+/// The `--help` paragraph about the exit statuses of a command that makes conditional writes.
+pub const WRITE_STATUSES: &str = client_statuses!(
+    "0 on success",
+    " (the write may still take effect); 5 if the condition of --if-version or --if-absent was not met"
+);
+
+/// The `--help` paragraph about the exit statuses of a command that makes conditional deletions.
+pub const DELETE_STATUSES: &str = client_statuses!(
+    "0 on success; 1 if a key does not exist",
+    " (the deletion may still take effect); 5 if the condition of --if-version was not met"
+);
+
+/// The `--help` paragraph about the exit statuses of a command that writes many keys.
+pub(crate) const LOAD_STATUSES: &str =
+    client_statuses!("0 on success", " (some writes may still take effect)");
+
+/// The `--help` paragraphs about the signals and exit statuses of a node.
+pub const NODE_STATUSES: &str = node_statuses!("");
+
+/// The `--help` paragraphs about the signals and exit statuses of a store node.
+pub const STORE_STATUSES: &str =
+    node_statuses!(", the node could not hand over its keys, or the data directory cannot be used");
+
+/// The exit status if a key does not exist.
+const MISSING: u8 = 1;
+
+/// The exit status if a conditional write found a different version than it expected.
+const DIFFERS: u8 = 5;
+
+/// The exit status if a call failed.
+pub const FAILED: u8 = 4;
+
+/// The number of ports that a node tries, from 9900 upward. The legacy `location` command tries as many.
+const PORTS: u16 = 40;
+
+/// Writes `parts` to stdout and flushes it. Returns false if the reader has closed the pipe, which is not
+/// an error.
+///
+/// # Errors
+/// [`Error::Output`] if stdout is closed or cannot be written.
+pub fn print_parts(parts: &[&[u8]]) -> Result<bool, Error> {
+    let mut stdout = stdout()?;
+    let written = parts.iter().try_for_each(|part| stdout.write_all(part));
+    match written.and_then(|()| stdout.flush()) {
+        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true).map_err(Error::Output),
+    }
+}
+
+/// Writes `parts` to stdout and flushes it. It is not an error if the reader has closed the pipe.
+///
+/// # Errors
+/// As for [`print_parts`].
+pub fn print(parts: &[&[u8]]) -> Result<(), Error> {
+    print_parts(parts).map(drop)
+}
+
+/// Prints `json` if `is_json` is true, and `text` otherwise.
+///
+/// # Errors
+/// As for [`print_parts`].
+pub fn print_status(is_json: bool, json: &Value, text: &str) -> Result<(), Error> {
+    match is_json {
+        true => print(&[format!("{json:#}\n").as_bytes()]),
+        false => print(&[text.as_bytes()]),
+    }
+}
+
+/// Turns a broken-pipe error into success, because a reader such as `head` closes the pipe once it has read
+/// enough. Returns any other result unchanged.
+pub fn until_closed(written: Result<(), Error>) -> Result<(), Error> {
+    match written {
+        Err(Error::Output(e)) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
+}
+
+/// Reads the whole input as one value.
+///
+/// # Errors
+/// [`Error::Io`] if the input cannot be read; [`Error::Usage`] if it has more than `max` bytes.
+pub fn read_value(input: impl Read, max: usize) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    let mut input = input.take(max as u64 + 1);
+    input.read_to_end(&mut bytes).map_err(Error::Io)?;
+    if bytes.len() > max {
+        return Err(Error::Usage(format!(
+            "the input has more than {max} bytes, which is the maximum size of a value"
+        )));
+    }
+    Ok(bytes)
+}
+
+/// Returns the keys given as arguments, followed by the keys in the `--keys-from` file.
+pub(crate) fn keys(arguments: Vec<OsString>, file: Option<PathBuf>) -> Result<Vec<Vec<u8>>, Error> {
+    let listed = file.map(|file| Keys::open(open_file(Some(&file))?, Escapes::Decoded));
+    let given = arguments.into_iter().map(|key| Ok(key.into_vec()));
+    given
+        .chain(listed.transpose()?.into_iter().flatten())
+        .collect()
+}
+
+/// Parses the options of a command, starts logging, runs `body` and returns the exit status. The options `O`
+/// must include [`NodeOptions`] or [`ClientOptions`].
+///
+/// A `quiet` command logs only warnings and errors, without a timestamp or level, unless `-v` or `RUST_LOG`
+/// asks for more.
+pub fn run<O: Parser, T: Termination>(
+    quiet: bool,
+    body: impl FnOnce(O) -> Result<T, Error>,
+) -> ExitCode {
+    run_command(O::command(), quiet, body)
+}
+
+fn run_command<O: FromArgMatches, T: Termination>(
+    command: Command,
+    quiet: bool,
+    body: impl FnOnce(O) -> Result<T, Error>,
+) -> ExitCode {
+    signals::keep_hangup_ignored();
+    let matches = arguments::parse(command.clone());
+    let common = CommonOptions::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
+    let options = || O::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
+    common.start_log(quiet);
+    let done = match common.describe(command.clone()) {
+        Some(text) => print(&[&text]).map(|()| ExitCode::SUCCESS),
+        None => body(options()).map(Termination::report),
+    };
+    let status = match done {
+        Ok(status) => status,
+        Err(e) => {
+            // If a node answered, its address was correct, so do not blame the variable that supplied it.
+            let variable = match e {
+                Error::Remote(..) => String::new(),
+                _ => arguments::variable_in(&e.to_string(), &command, &matches),
+            };
+            error!("{e}{variable}");
+            status(&e)
+        }
+    };
+    log::flush();
+    delivery::die_if_aborted();
+    status
+}
+
+/// Runs a node with a custom service, and can serve as the whole `main` function. It parses the standard node
+/// options, starts logging, binds the first free port from 9900 upward, and joins or starts a cluster. It then
+/// serves until a signal makes the node leave, and returns the exit status.
+///
+/// `about` is the first line of `--help`. `service_type` is the last entry of the handler's
+/// [`service_types`](crate::service::handler::BaseHandler::service_types). `handler` creates the handler for
+/// the node, and `processor` is the constructor of the generated Thrift processor.
+pub fn run_service<H, P>(
+    about: &'static str,
+    service_type: &str,
+    handler: impl FnOnce(Node) -> H,
+    processor: impl FnOnce(H) -> P,
+) -> ExitCode
+where
+    H: LocatorHandler + Clone + 'static,
+    P: TProcessor + Send + Sync + 'static,
+{
+    let program = std::env::args().next().unwrap_or_default();
+    let name = Path::new(&program).file_name().unwrap_or_default();
+    let command = NodeOptions::augment_args(Command::new(name.to_string_lossy().into_owned()));
+    let command = command.about(about).version(env!("CARGO_PKG_VERSION"));
+    let command = command.disable_help_flag(true).after_help(NODE_STATUSES);
+    run_command(command, false, |options: NodeOptions| {
+        end_while_starting();
+        let mut bind = options.bind_options(PORTS)?;
+        options.wait_for_route(&mut bind)?;
+        let node = Node::bind(&bind, service_type)?;
+        let at_risk = || "the other nodes will have to detect that this node is down".into();
+        end_node_on_signals(&node, at_risk);
+        let peers = options.peers(&node);
+        serve(handler(node), processor, &peers)
+    })
+}
+
+/// Returns the exit status of a command that read or deleted `key`. Logs an error if the key does not exist.
+pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
+    if is_found {
+        return ExitCode::SUCCESS;
+    }
+    let unseen = match key {
+        [] => "that is empty",
+        b"-" => " (to read keys from stdin, use --keys-from -)",
+        [b' ', ..] | [.., b' '] => " (the spaces around it are part of the key)",
+        [.., b'*'] => " (* is not a wildcard; storelist lists the keys that have a prefix)",
+        _ => "",
+    };
+    error!("there is no key {}{unseen}", Key::new(key));
+    ExitCode::from(MISSING)
+}
+
+/// Logs a hint if `prefix`, which has matched no key, looks like a pattern.
+pub(crate) fn warn_if_pattern(prefix: &[u8]) {
+    let Some(star) = prefix.iter().position(|byte| *byte == b'*') else {
+        return;
+    };
+    let (given, before) = (Key::new(prefix), &prefix[..star]);
+    let advice = match before {
+        [] => String::new(),
+        _ => format!(", so try the prefix \"{}\"", Key::new(before)),
+    };
+    warn!("no key starts with \"{given}\"; * is not a wildcard in a prefix{advice}");
+}
+
+/// Returns the exit status of a conditional write to `key`. Logs an error if the condition was not met.
+pub fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
+    let Conditional::Differs(version) = result else {
+        return ExitCode::SUCCESS;
+    };
+    let key = Key::new(key);
+    match version {
+        0 => error!("nothing was written: {key} has no value"),
+        _ => error!("nothing was written: {key} has version {version}"),
+    }
+    ExitCode::from(DIFFERS)
+}
+
+/// Returns the exit status for an error.
+pub fn status(error: &Error) -> ExitCode {
+    ExitCode::from(match error {
+        // The address may be assigned to the host a moment later, so a service manager must try again.
+        Error::Bind(_, e) if e.kind() == io::ErrorKind::AddrNotAvailable => FAILED,
+        Error::BadLocation(_) | Error::Bind(..) | Error::Usage(_) => 2,
+        Error::Unresolved(..)
+        | Error::Refused(..)
+        | Error::Unreachable(..)
+        | Error::Tls(..)
+        | Error::WrongNetwork { .. }
+        | Error::NoPeer(_) => 3,
+        Error::Timeout(..)
+        | Error::ConnectionLost(..)
+        | Error::Remote(..)
+        | Error::NotHandedOver(_)
+        | Error::Output(_)
+        | Error::Data(_)
+        | Error::Io(_) => FAILED,
+    })
+}

@@ -1,0 +1,169 @@
+//! Finds peers on this host and behind a host name, and checks what a peer offers and can reach.
+
+use std::net::SocketAddr;
+
+use log::debug;
+
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
+use crate::node::endpoint::FIRST_PORT;
+use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
+
+/// The number of ports that are probed, starting at [`FIRST_PORT`].
+pub const PORTS: u16 = 10;
+
+/// The timeouts of one probe.
+const PROBE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
+
+/// The timeouts for asking a peer whether it reaches a member. The peer gives up on the member sooner.
+const REACH_TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 2_000);
+
+/// Finds the first peer on this host that has exactly this service type.
+///
+/// `own` is the caller's own location, which is not probed. Blocks for half a second on each port that
+/// accepts the connection but does not reply.
+///
+/// # Errors
+/// [`Error::NoPeer`] if no peer is found, or [`Error::Tls`] if no peer is found and a probe failed
+/// because of TLS.
+pub fn find_peer(
+    dialer: &Dialer,
+    service_type: &str,
+    own: Option<&Location>,
+) -> Result<Location, Error> {
+    find(dialer, service_type, own, |peer| {
+        Ok(peer.service_type()? == service_type)
+    })
+}
+
+/// Finds the first peer on this host whose service has this type or extends it.
+///
+/// Blocks in the same way as [`find_peer`].
+///
+/// # Errors
+/// [`Error::NoPeer`] if no peer is found, or [`Error::Tls`] if no peer is found and a probe failed
+/// because of TLS.
+pub fn find_peer_of_kind(dialer: &Dialer, service_type: &str) -> Result<Location, Error> {
+    find(dialer, service_type, None, |peer| {
+        Ok(peer.service_types()?.contains(&service_type.to_owned()))
+    })
+}
+
+fn find(
+    dialer: &Dialer,
+    service_type: &str,
+    own: Option<&Location>,
+    is_wanted: impl Fn(&mut LocatorSyncClient<Input, Output>) -> thrift::Result<bool>,
+) -> Result<Location, Error> {
+    let last = FIRST_PORT + PORTS - 1;
+    let mut failure = Error::NoPeer(format!(
+        "no {service_type} found on localhost at ports {FIRST_PORT} to {last}: specify a \
+         peer with -h"
+    ));
+    for port in (FIRST_PORT..=last).filter(|port| own.is_none_or(|own| own.port() != *port)) {
+        let location = Location::new("127.0.0.1", port)?;
+        let (timeouts, new) = (PROBE_TIMEOUTS, LocatorSyncClient::new);
+        match dialer.call_with_timeouts(timeouts, new, &location, &is_wanted) {
+            Ok(true) => return Ok(location),
+            Ok(false) => (),
+            Err(e @ Error::Tls(..)) if !matches!(failure, Error::Tls(..)) => failure = e,
+            Err(e) => debug!("no peer at {location}: {e}"),
+        }
+    }
+    Err(failure)
+}
+
+/// Checks that the service of `peer` has this type or extends it, and returns the nodes on the peer's
+/// ring.
+///
+/// # Errors
+/// [`Error::WrongNetwork`] if the peer runs a different service, or any error from
+/// [`Dialer::call_with_timeouts`].
+pub fn check_peer(
+    dialer: &Dialer,
+    peer: &Location,
+    service_type: &str,
+    timeouts: Timeouts,
+) -> Result<Vec<Location>, Error> {
+    let mut types = Vec::new();
+    let nodes = dialer.call_with_timeouts(timeouts, LocatorSyncClient::new, peer, |peer| {
+        types = peer.service_types()?;
+        let is_right = types.iter().any(|name| name == service_type);
+        is_right.then(|| peer.get_all()).transpose()
+    })?;
+    let nodes = nodes.ok_or_else(|| Error::WrongNetwork {
+        peer: peer.clone(),
+        found: types.pop().unwrap_or_default(),
+        expected: service_type.to_owned(),
+    })?;
+    Ok(nodes
+        .iter()
+        .filter_map(|node| node.try_into().ok())
+        .collect())
+}
+
+/// Returns the peers that `given` stands for. A host name with several addresses stands for each of them.
+///
+/// Such a name also stays in the list, after its addresses, because it may have other addresses later.
+pub(crate) fn all_peers(given: &[Location]) -> Vec<Location> {
+    with_addresses(given, |peer| peer.resolve().unwrap_or_default())
+}
+
+fn with_addresses(
+    given: &[Location],
+    resolve: impl Fn(&Location) -> Vec<SocketAddr>,
+) -> Vec<Location> {
+    let mut peers = Vec::new();
+    for peer in given {
+        let mut addresses = resolve(peer);
+        // One address of each family, as `localhost` has, is a single host. Connecting to the name tries both.
+        let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
+        if ipv4 <= 1 && addresses.len() - ipv4 <= 1 {
+            addresses.clear();
+        }
+        for found in addresses
+            .into_iter()
+            .map(Location::from)
+            .chain([peer.clone()])
+        {
+            if !peers.contains(&found) {
+                peers.push(found);
+            }
+        }
+    }
+    peers
+}
+
+/// Returns true if `peer` reaches `member`. If the caller cannot connect to that member, the member is therefore
+/// not down, but its address is of no use on the caller's host.
+pub(crate) fn reaches(dialer: &Dialer, peer: &Location, member: &Location) -> bool {
+    let ask = |peer: &mut LocatorSyncClient<Input, Output>| peer.ping_req(member.into());
+    let reply = dialer.call_with_timeouts(REACH_TIMEOUTS, LocatorSyncClient::new, peer, ask);
+    reply.unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_address_of_a_name_is_a_peer_unless_they_belong_to_one_host() {
+        let resolve = |peer: &Location| {
+            let addresses: &[&str] = match peer.address() {
+                "store" => &["10.0.0.1:1", "10.0.0.2:1"],
+                "dual" => &["10.0.0.3:1", "[fd00::3]:1"],
+                _ => &[],
+            };
+            addresses.iter().map(|at| at.parse().unwrap()).collect()
+        };
+        let given =
+            ["10.0.0.2:1", "store:1", "dual:1", "unknown:1"].map(|peer| peer.parse().unwrap());
+        let peers = with_addresses(&given, resolve);
+        let names: Vec<&str> = peers.iter().map(Location::name).collect();
+        assert_eq!(
+            names,
+            ["10.0.0.2:1", "10.0.0.1:1", "store:1", "dual:1", "unknown:1"]
+        );
+    }
+}

@@ -1,0 +1,165 @@
+//! [`serve()`] and [`serve_base()`] run a service until it is asked to stop.
+
+use log::{info, warn};
+use thrift::server::TProcessor;
+
+use super::{BaseHandler, LocatorHandler, service_chain};
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::membership::Event;
+use crate::node::endpoint::Endpoint;
+use crate::rpc::dispatch::Methods;
+use crate::rpc::server::ServerHandle;
+use crate::service::http::HttpService;
+use crate::sys::thread;
+
+/// Runs a service whose interface extends `locator.Base`. Blocks until its
+/// [`Shutdown`](crate::base::shutdown::Shutdown) is requested, for example by `die()`.
+///
+/// `processor` is the constructor of the generated processor, such as `MySyncProcessor::new`.
+///
+/// # Errors
+/// - [`Error::Bind`] if the endpoint is already being served.
+/// - [`Error::Io`] if a thread cannot be started.
+/// - [`Error::Usage`] if the endpoint has an HTTP address. HTTP is only available for cluster nodes.
+pub fn serve_base<H, P>(handler: H, processor: impl FnOnce(H) -> P) -> Result<(), Error>
+where
+    H: BaseHandler + Clone,
+    P: TProcessor + Send + Sync + 'static,
+{
+    let endpoint = handler.endpoint();
+    if endpoint.take_http_server().is_some() {
+        let reason =
+            "HTTP is only available for cluster nodes, and this service does not join a cluster";
+        return Err(Error::Usage(reason.into()));
+    }
+    while_serving(&handler, processor, || {
+        info!("Starting the server at {}...", endpoint.location());
+        endpoint.shutdown().wait();
+    })?;
+    info!("done.");
+    Ok(())
+}
+
+/// Runs a service whose interface extends `locator.Locator`. The node joins the cluster of the first of
+/// `peers` that replies, serves calls until its [`Shutdown`](crate::base::shutdown::Shutdown) is requested,
+/// and then leaves the cluster. This function blocks for the whole time.
+///
+/// If `peers` is empty, the node looks for a peer with the same service type on this host, and starts a
+/// new cluster if it finds none. If the only peer is the node itself, it also starts a new cluster. The
+/// node serves calls while it joins, so two nodes that start at the same moment find each other. If
+/// `peers` includes the node itself and other nodes, it waits for one of those without a time limit.
+///
+/// # Errors
+/// Fails if none of the peers can be reached in time, if a peer belongs to a different cluster, or if a
+/// thread cannot be started. Returns [`Error::Bind`] if the endpoint is already being served.
+pub fn serve<H, P>(
+    handler: H,
+    processor: impl FnOnce(H) -> P,
+    peers: &[Location],
+) -> Result<(), Error>
+where
+    H: LocatorHandler + Clone + 'static,
+    P: TProcessor + Send + Sync + 'static,
+{
+    let node = handler.node();
+    node.prepare_to_join(peers);
+    let watcher = handler.clone();
+    let http = start_http(&handler)?;
+    let served = while_serving(&handler, processor, || {
+        let may_join = |peer: &Location| handler.may_join(peer);
+        let on_change = move |changes: &[Event]| watcher.ring_changed(changes);
+        let joined = node.join_network(&handler.service_type(), peers, may_join, on_change);
+        let done = match joined {
+            Ok(bootstrapped) => {
+                handler.joined(bootstrapped);
+                info!("Starting the server at {}...", node.location());
+                node.endpoint().shutdown().wait();
+                node.failure().map(|()| handler.cleanup())
+            }
+            Err(_) if node.endpoint().shutdown().is_requested() => {
+                info!("this node was stopped before it had joined a cluster");
+                if node.has_started() {
+                    node.leave();
+                }
+                node.failure()
+            }
+            Err(e) => Err(e),
+        };
+        node.stop();
+        done
+    });
+    http.iter().for_each(ServerHandle::stop);
+    handler.stopped();
+    served??;
+    info!("done.");
+    Ok(())
+}
+
+/// Starts the handler's HTTP server on a new thread, if an HTTP address is configured.
+fn start_http<H: LocatorHandler>(handler: &H) -> Result<Option<ServerHandle>, Error> {
+    let Some(server) = handler.endpoint().take_http_server() else {
+        return Ok(None);
+    };
+    let (service, handle) = (HttpService::new(handler.source()), server.handle());
+    let thread = thread::Builder::new().name("http".into());
+    let started = thread.spawn(move || server.run_protocol(service));
+    started.map(|_| Some(handle)).map_err(Error::Io)
+}
+
+/// Runs the handler's server on a separate thread until `body` returns.
+fn while_serving<H, P, T>(
+    handler: &H,
+    processor: impl FnOnce(H) -> P,
+    body: impl FnOnce() -> T,
+) -> Result<T, Error>
+where
+    H: BaseHandler + Clone,
+    P: TProcessor + Send + Sync + 'static,
+{
+    let server = handler.endpoint().take_server()?;
+    let handle = server.handle();
+    let (processor, methods) = (processor(handler.clone()), methods(handler));
+    let shutdown = handler.endpoint().shutdown().clone();
+    let run = move || {
+        server.run(processor, methods);
+        // The server also stops if it cannot start a thread. The service must then shut down.
+        shutdown.request();
+    };
+    let thread = thread::Builder::new().name("server".into()).spawn(run);
+    let thread = thread.map_err(Error::Io)?;
+    follow_tls_files(handler.endpoint());
+    let result = body();
+    handle.stop();
+    if thread.join().is_err() {
+        warn!("the server has panicked");
+    }
+    Ok(result)
+}
+
+/// Starts the thread that picks up renewed TLS files until the shutdown, if the endpoint uses TLS.
+fn follow_tls_files(endpoint: &Endpoint) {
+    let Some(identity) = endpoint.dialer().identity().cloned() else {
+        return;
+    };
+    let shutdown = endpoint.shutdown().clone();
+    let thread = thread::Builder::new().name("certificates".into());
+    if let Err(e) = thread.spawn(move || identity.follow_files(&shutdown)) {
+        warn!(
+            "cannot start a thread, so the TLS files are only checked when a connection opens: {e}"
+        );
+    }
+}
+
+/// Collects the oneway and local methods of the library's interfaces and of the handler's interface.
+fn methods<H: BaseHandler>(handler: &H) -> Methods {
+    let mut oneway = service_chain(&["debug", "die", "join", "remove", "add"]);
+    oneway.extend(handler.oneway_methods());
+    let mut local = service_chain(&["debug", "die"]);
+    local.extend(handler.local_methods());
+    Methods {
+        oneway,
+        local,
+        fast_path: handler.fast_path(),
+    }
+}
