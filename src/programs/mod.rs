@@ -5,6 +5,7 @@ pub mod cli;
 pub mod locatekeys;
 pub mod location;
 pub mod locationstatus;
+pub mod storebench;
 pub mod storedel;
 pub mod storedump;
 pub mod storeget;

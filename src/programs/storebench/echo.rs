@@ -9,11 +9,10 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
-
-use crate::connection::{Answer, Connection, Opened, open};
-use crate::keys::KeyBytes;
+use super::connection::{Answer, Connection, Opened, open};
+use super::keys::KeyBytes;
+use crate::base::error::Error;
+use crate::base::location::Location;
 
 /// The argument that makes `storebench` run the echo server; see [`serve`].
 pub const SERVE: &str = "--serve-echo";

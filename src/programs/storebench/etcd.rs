@@ -5,13 +5,13 @@
 
 mod grpc;
 
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
 
 use self::grpc::GrpcConnection;
-use crate::connection::{Answer, Connection, Opened, check_size, open};
-use crate::keys::KeyBytes;
-use crate::watch::{Deliver, Scope};
+use super::connection::{Answer, Connection, Opened, check_size, open};
+use super::keys::KeyBytes;
+use super::watch::{Deliver, Scope};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-use crate::report::{FIGURES, Figure, Report};
+use super::report::{FIGURES, Figure, Report};
 
 /// The pairs of servers that are compared.
 const PAIRS: [(&str, &str); 8] = [

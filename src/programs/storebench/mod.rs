@@ -20,9 +20,9 @@ mod workload;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering::Relaxed;
 
-use thrifty_p2p::cli;
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::programs::cli;
 
 use contender::Contender;
 use echo::EchoServer;
@@ -35,7 +35,8 @@ use store::Store;
 use watch::{Scope, Watched};
 use worker::IS_STOPPED;
 
-fn main() -> ExitCode {
+/// Runs the command.
+pub fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some(echo::SERVE) {
         return echo::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }

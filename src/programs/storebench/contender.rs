@@ -4,12 +4,11 @@
 use std::thread;
 use std::time::Duration;
 
-use thrifty_p2p::error::Error;
-
-use crate::connection::{Connect, Opened};
-use crate::report::Report;
-use crate::worker::{Worker, run};
-use crate::workload::{RunLength, Workload};
+use super::connection::{Connect, Opened};
+use super::report::Report;
+use super::worker::{Worker, run};
+use super::workload::{RunLength, Workload};
+use crate::base::error::Error;
 
 /// The pause after closing idle connections. It gives the server time to stop their threads, which would
 /// otherwise disturb the next measurement.
@@ -83,9 +82,9 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::connection::{Answer, Connection};
-    use crate::keys::KeyBytes;
-    use crate::options::Options;
+    use crate::programs::storebench::connection::{Answer, Connection};
+    use crate::programs::storebench::keys::KeyBytes;
+    use crate::programs::storebench::options::Options;
 
     /// A server that refuses to write the key 7.
     struct Fake;

@@ -7,10 +7,9 @@
 use std::io::{self, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use thrifty_p2p::location::Location;
-
-use crate::connection::{Answer, Connection, Opened, open};
-use crate::keys::KeyBytes;
+use super::connection::{Answer, Connection, Opened, open};
+use super::keys::KeyBytes;
+use crate::base::location::Location;
 
 /// The first bytes of a message, which give the protocol version and mark it as a call or a reply.
 const CALL: [u8; 4] = [0x80, 1, 0, 1];
@@ -128,8 +127,8 @@ fn expect(reply: &mut impl Read, expected: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use crate::diststore::{StoreSyncClient, TStoreSyncClient};
     use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol};
-    use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 
     use super::*;
 

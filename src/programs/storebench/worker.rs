@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use log::debug;
-use thrifty_p2p::error::Error;
-use thrifty_p2p::membership::Rng;
-use thrifty_p2p::sys::Instant;
 
-use crate::connection::{Answer, Connect, Connection};
-use crate::keys::KeyBytes;
-use crate::report::Report;
-use crate::workload::{RunLength, Workload};
+use super::connection::{Answer, Connect, Connection};
+use super::keys::KeyBytes;
+use super::report::Report;
+use super::workload::{RunLength, Workload};
+use crate::base::error::Error;
+use crate::membership::Rng;
+use crate::sys::Instant;
 
 /// Makes the calls of one thread, one after another.
 pub struct Worker<'a> {

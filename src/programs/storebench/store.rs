@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use thrifty_p2p::client::ring::RingClient;
-use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient, Write};
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
-use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
-use thrifty_p2p::store::placement::Key;
-use thrifty_p2p::store::types::Client;
-
-use crate::connection::{Answer, Connection, Opened, check_size};
-use crate::keys::KeyBytes;
-use crate::options::{Options, Routing};
-use crate::raw_store::RawStore;
-use crate::watch::{Scope, Watched, watch_store};
+use super::connection::{Answer, Connection, Opened, check_size};
+use super::keys::KeyBytes;
+use super::options::{Options, Routing};
+use super::raw_store::RawStore;
+use super::watch::{Scope, Watched, watch_store};
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::client::ring::RingClient;
+use crate::diststore::{StoreSyncClient, TStoreSyncClient, Write};
+use crate::rpc::dialer::{Dialer, Timeouts};
+use crate::store::placement::Key;
+use crate::store::types::Client;
 
 /// The store under test, and the way in which the benchmark calls it.
 pub struct Store<'a> {

@@ -1,10 +1,10 @@
 //! The keys of a workload.
 
-use thrifty_p2p::client::ring::RingClient;
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
-use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::store::placement::Key;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::client::ring::RingClient;
+use crate::rpc::dialer::Dialer;
+use crate::store::placement::Key;
 
 /// A benchmark key: the prefix `sb/`, which separates it from other users' keys, followed by nine digits.
 pub type KeyBytes = [u8; 12];

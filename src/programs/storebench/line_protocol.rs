@@ -4,11 +4,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
-
-use crate::connection::{Answer, Connection, Opened, check_size, open};
-use crate::keys::KeyBytes;
+use super::connection::{Answer, Connection, Opened, check_size, open};
+use super::keys::KeyBytes;
+use crate::base::error::Error;
+use crate::base::location::Location;
 
 /// Milliseconds after which Redis gives up a `WAIT`.
 const WAIT_TIMEOUT: usize = 1000;

@@ -10,12 +10,12 @@ use std::thread;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use thrifty_p2p::client::RingClient;
-use thrifty_p2p::error::Error;
 
-use crate::connection::{Answer, Connection, Opened};
-use crate::keys::KeyBytes;
-use crate::workload::Workload;
+use super::connection::{Answer, Connection, Opened};
+use super::keys::KeyBytes;
+use super::workload::Workload;
+use crate::base::error::Error;
+use crate::client::RingClient;
 
 /// An operation fails if the watcher has received nothing for this long.
 const TIMEOUT: Duration = Duration::from_secs(10);

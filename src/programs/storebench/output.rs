@@ -2,14 +2,14 @@
 //! reproduce the figures.
 
 use serde_json::{Map, Value, json};
-use thrifty_p2p::cli;
-use thrifty_p2p::error::Error;
 
-use crate::comparison::{Comparison, Spread};
-use crate::contender::Contender;
-use crate::options::Options;
-use crate::report::{Report, machine};
-use crate::store::Store;
+use super::comparison::{Comparison, Spread};
+use super::contender::Contender;
+use super::options::Options;
+use super::report::{Report, machine};
+use super::store::Store;
+use crate::base::error::Error;
+use crate::programs::cli;
 
 /// Prints the results of one process.
 pub struct Output {

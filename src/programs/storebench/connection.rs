@@ -4,10 +4,9 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use thrifty_p2p::error::Error;
-use thrifty_p2p::location::Location;
-
-use crate::keys::KeyBytes;
+use super::keys::KeyBytes;
+use crate::base::error::Error;
+use crate::base::location::Location;
 
 /// How long a plain connection waits for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
-use thrifty_p2p::plural::counted;
+
+use crate::base::plural::counted;
 
 /// The significant digits of the histogram. Two digits keep the error of a latency below one percent.
 const DIGITS: u8 = 2;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::keys::{KeyBytes, MAX_KEYS, key};
+use super::keys::{KeyBytes, MAX_KEYS, key};
 
 /// The calls that the benchmark makes. Every server gets the same workload.
 #[derive(Args)]

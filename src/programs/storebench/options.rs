@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use thrifty_p2p::cli::ClientOptions;
-use thrifty_p2p::location::Location;
 
-use crate::watch::Scope;
-use crate::workload::{RunLength, Workload, from_1_to};
+use super::watch::Scope;
+use super::workload::{RunLength, Workload, from_1_to};
+use crate::base::location::Location;
+use crate::programs::cli::ClientOptions;
 
 /// The end of `--help`: an example and the exit statuses.
 const AFTER_HELP: &str = "\
@@ -28,7 +28,7 @@ call failed or timed out; 130 after Ctrl-C, or if a second signal forced the exi
 /// percentiles for the store and for any servers that you compare it with. Ctrl-C stops the benchmark and
 /// prints the results so far. A second Ctrl-C exits immediately.
 #[derive(Parser)]
-#[command(name = env!("CARGO_BIN_NAME"), version, disable_help_flag = true, after_help = AFTER_HELP)]
+#[command(name = "storebench", version, disable_help_flag = true, after_help = AFTER_HELP)]
 pub struct Options {
     #[command(flatten)]
     pub workload: Workload,
