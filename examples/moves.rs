@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::{NodeStats, Phase, StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::rpc::dialer::call;
-use thrifty_p2p::store::placement::Key;
 
 mod common;
 

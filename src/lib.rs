@@ -53,6 +53,8 @@
 mod base;
 pub mod client;
 mod hashing;
+#[doc(hidden)]
+pub mod protocol;
 mod service;
 // Only documentation: after a change of a page nothing is compiled again.
 #[cfg(any(doc, doctest))]

@@ -11,8 +11,8 @@ use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::client::{Conditional, StoreClient};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::store::placement::Key;
 
 use super::nodes::Nodes;
 use super::workload::{CallError, KeyValueStore, Versioned, Write};

@@ -5,13 +5,13 @@ use std::cell::Cell;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{TStoreSyncClient, Write};
+use crate::protocol::placement::NodeId;
+use crate::protocol::primary_clocks::PrimaryClocks;
+use crate::protocol::request::{WriteReply, WriteRequest};
+use crate::protocol::types::Client;
+use crate::protocol::wire::{from_request, has_updates, to_updates};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::pool::Pool;
-use crate::store::placement::NodeId;
-use crate::store::request::{WriteReply, WriteRequest};
-use crate::store::types::Client;
-use crate::store::wire::{from_request, has_updates, to_updates};
-use crate::store::writing::primary_clocks::PrimaryClocks;
 use crate::sys::Instant;
 
 /// A placeholder generation for whichever process currently runs at a location.

@@ -49,12 +49,12 @@ use crate::base::location::Location;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::diststore::{KeyPage, StoreSyncClient, TStoreSyncClient};
 use crate::locator::TLocatorSyncClient;
+use crate::protocol::request::{Executed, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest};
+use crate::protocol::types::{CLIENT_TIMEOUT, Client};
+use crate::protocol::versions::Value;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::discover::all_peers;
 use crate::rpc::pool::Pool;
-use crate::store::request::{Executed, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest};
-use crate::store::types::{CLIENT_TIMEOUT, Client};
-use crate::store::versions::Value;
 use crate::sys::{Instant, thread};
 
 pub use self::lock::Lock;

@@ -14,8 +14,8 @@ use super::values::Versioned;
 use super::watch::Outage;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, TStoreSyncClient};
-use crate::store::placement::Key;
-use crate::store::types::wait_millis;
+use crate::protocol::placement::Key;
+use crate::protocol::types::wait_millis;
 use crate::sys::Instant;
 
 /// The number of values that are read at a time, which limits the memory for changes that wait to be returned.

@@ -24,18 +24,18 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::diststore::{KeyPage, ReadResult, TStoreSyncClient};
+use crate::protocol::forwarder::WriteForwarder;
+use crate::protocol::placement::{Key, Placement};
+use crate::protocol::request::{
+    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+};
+use crate::protocol::scan::list::{PageLimits, list};
+use crate::protocol::scan::network_scan::{Network, SETTLE_TIMEOUT};
+use crate::protocol::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
+use crate::protocol::versions::Value;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
-use crate::store::placement::{Key, Placement};
-use crate::store::reading::list::{PageLimits, list};
-use crate::store::reading::network_scan::{Network, SETTLE_TIMEOUT};
-use crate::store::request::{
-    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
-};
-use crate::store::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
-use crate::store::versions::Value;
-use crate::store::writing::forwarder::WriteForwarder;
 use crate::sys::{Instant, Mutex};
 
 pub use super::values::Mutation;

@@ -25,14 +25,14 @@ use crate::base::parallel::parallel_map;
 use crate::base::retry::{jittered, until_done};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
 use crate::locator::TLocatorSyncClient;
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::types::{
+    CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, WAIT_TIMEOUTS, split_client, unix_millis,
+};
 use crate::rpc::batcher::{Batcher, Item};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::discover::{all_peers, reaches};
 use crate::rpc::pool::Pool;
-use crate::store::placement::{Key, NodeId};
-use crate::store::types::{
-    CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, WAIT_TIMEOUTS, split_client, unix_millis,
-};
 use crate::sys::{Instant, Mutex, MutexGuard, thread};
 
 /// The timeouts for a node that forwards calls. The reply timeout is longer than the node's own retries.

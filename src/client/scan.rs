@@ -18,9 +18,9 @@ use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE};
 use crate::base::batches::fitting;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
-use crate::store::placement::Key;
-use crate::store::reading::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
-use crate::store::reading::sorted_scan::SortedScan;
+use crate::protocol::placement::Key;
+use crate::protocol::scan::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
+use crate::protocol::scan::sorted_scan::SortedScan;
 use crate::store::table::{STRIPES, stripe_of};
 use crate::sys::{Instant, thread};
 

@@ -8,8 +8,8 @@ use crate::base::batches::{Batch, batches};
 use crate::base::location::Location;
 use crate::diststore as wire;
 use crate::membership::networks_fit;
-use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::wire::node_ids;
+use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::wire::node_ids;
 
 /// The maximum size of the keys and values in one message, in bytes. A larger pair is sent on its own.
 pub const MAX_BATCH_SIZE: usize = 1024 * 1024;
@@ -35,7 +35,7 @@ pub struct Topology {
     is_routed_by_nodes: bool,
     /// The cluster's service type and id. Empty until a node has replied.
     network: String,
-    /// The lowest [feature level](crate::store::features) among the members.
+    /// The lowest [feature level](crate::protocol::features) among the members.
     pub feature_level: i32,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
-use crate::store::request::Executed;
+use crate::protocol::request::Executed;
 use crate::sys::Instant;
 
 /// The reason why a batch of writes did not complete.

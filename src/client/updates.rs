@@ -6,8 +6,8 @@ use super::values::{Conditional, check_size};
 use super::{RingClient, StoreClient};
 use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
-use crate::store::features::Feature;
-use crate::store::request::{Executed, Terms};
+use crate::protocol::features::Feature;
+use crate::protocol::request::{Executed, Terms};
 use crate::sys::{Instant, thread};
 
 /// The pauses before an update that was rolled back is started again, in milliseconds.

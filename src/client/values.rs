@@ -2,10 +2,10 @@
 
 use crate::base::error::Error;
 use crate::diststore::ReadResult;
-use crate::store::limits::StoreLimits;
-use crate::store::placement::Key;
-use crate::store::request::WriteOutcome;
-use crate::store::versions::Value;
+use crate::protocol::limits::StoreLimits;
+use crate::protocol::placement::Key;
+use crate::protocol::request::WriteOutcome;
+use crate::protocol::versions::Value;
 
 /// One write: a key and its new value, or `None` to delete the key.
 pub type Mutation<'a> = (Key<'a>, Option<Value>);

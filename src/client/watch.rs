@@ -15,9 +15,9 @@ use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
 use crate::base::retry::jittered;
 use crate::diststore::TStoreSyncClient;
-use crate::store::features::Feature;
-use crate::store::placement::Key;
-use crate::store::types::{Client, MAX_WAIT, wait_millis};
+use crate::protocol::features::Feature;
+use crate::protocol::placement::Key;
+use crate::protocol::types::{Client, MAX_WAIT, wait_millis};
 use crate::sys::{Instant, thread};
 
 /// The pause after a long poll that has ended early without a change. It keeps the client from polling in a

@@ -34,7 +34,6 @@ mod local_peers;
 mod log;
 mod reports;
 mod shared;
-pub(crate) mod status;
 mod time;
 mod timekeeper;
 

@@ -16,7 +16,7 @@ use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::client::ring::RingClient;
 use crate::programs::cli::{self, ClientOptions};
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
 
 /// The number of keys that are deleted at a time. It is small enough for a busy host to answer in time.
 const BATCH: usize = 1_000;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::error::Error;
 use crate::programs::cli::{self, ClientOptions};
-use crate::store::limits::MAX_VALUE;
+use crate::protocol::limits::MAX_VALUE;
 use clap::Parser;
 
 /// The `--help` paragraph about the exit statuses.

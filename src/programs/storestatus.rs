@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::node::status::warn_if_hidden;
 use crate::programs::cli::{self, ClientOptions};
+use crate::status::calls::warn_if_hidden;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Instant;

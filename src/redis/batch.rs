@@ -21,8 +21,8 @@ use super::operation::{ExpireIf, Expiry, Operation, Set, SetIf, SetReply, State,
 use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
 use super::syntax::KeyOperation;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::request::{Executed, Terms};
 use crate::store::access::{Change, OPERATION_TIMEOUT};
-use crate::store::request::{Executed, Terms};
 use crate::store::store::Store;
 use crate::store::{Entry, Value};
 use crate::sys::{Instant, random_bits, thread};

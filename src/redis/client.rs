@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use super::password::Password;
 use super::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
 use super::syntax::{integer, is};
+use crate::protocol::updates::parse_number;
 use crate::rpc::server::ServerHandle;
-use crate::store::handler::StoreHandler;
-use crate::store::updates::parse_number;
+use crate::store::thrift_port::StoreHandler;
 use crate::sys::Instant;
 
 /// The version of Redis that clients are told. Some refuse to work with a version before 7.

@@ -6,7 +6,7 @@ use super::client::{Client, REDIS_VERSION, SERVER_NAME, Service, unknown_subcomm
 use super::reply::{OK, Outcome, Reply};
 use super::syntax::{integer, is};
 use super::{glob, keyspace};
-use crate::store::updates::parse_number;
+use crate::protocol::updates::parse_number;
 
 pub(super) fn info(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
     let is_named = |name: &str| arguments.iter().any(|argument| is(argument, name));

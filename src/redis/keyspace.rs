@@ -5,8 +5,8 @@ use super::glob;
 use super::reply::{MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted};
 use super::syntax::{integer, is};
 use crate::diststore::ListedKey;
+use crate::protocol::request::Terms;
 use crate::store::access::Change;
-use crate::store::request::Terms;
 use crate::store::store::Store;
 
 /// The types of Redis that no key here has.

@@ -47,7 +47,7 @@ use crate::base::error::Error;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
-use crate::store::handler::StoreHandler;
+use crate::store::thrift_port::StoreHandler;
 use crate::sys::{Instant, thread};
 
 /// A bound Redis port.

@@ -7,7 +7,7 @@ use super::float::Float;
 use super::reply::{
     MAX_WORKING_BYTES, NOT_AN_INTEGER, OK, OVERFLOW, Outcome, Reply, TOO_MUCH_DATA,
 };
-use crate::store::updates::parse_number;
+use crate::protocol::updates::parse_number;
 use crate::store::{Entry, Value};
 
 pub(super) const NOT_A_FLOAT: Reply = Reply::error("ERR value is not a valid float");

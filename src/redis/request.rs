@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use memchr::memchr;
 
-use crate::store::updates::parse_number;
+use crate::protocol::updates::parse_number;
 
 /// The most arguments in one request, including the command's name.
 pub const MAX_ARGUMENTS: usize = 256 * 1024;

@@ -3,7 +3,7 @@
 use super::float::Float;
 use super::operation::{ExpireIf, Expiry, NOT_A_FLOAT, Operation, Set, SetIf, SetReply, TimeForm};
 use super::reply::{NOT_AN_INTEGER, OK, Reply, SYNTAX_ERROR, quoted};
-use crate::store::updates::parse_number;
+use crate::protocol::updates::parse_number;
 
 /// A command on one key.
 pub(super) struct Call<'a, 'b> {

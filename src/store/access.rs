@@ -3,23 +3,23 @@
 
 use std::time::Duration;
 
-use super::limits::MAX_VALUE;
-use super::placement::Key;
-use super::reading::network_scan::NetworkScan;
 use super::rebalance::ReadRoute;
-use super::request::{Condition, Lifetime, Terms, WriteRequest};
 use super::store::Store;
 use super::table::STRIPES;
-use super::types::{call_deadline, in_millis};
-use super::versions::{Entry, Value};
 use super::writing::writer::Written;
 use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::node::Node;
+use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::placement::Key;
+use crate::protocol::request::{Condition, Lifetime, Terms, WriteRequest};
+use crate::protocol::scan::network_scan::NetworkScan;
+use crate::protocol::types::{call_deadline, in_millis};
+use crate::protocol::versions::{Entry, Value};
 
 /// How long an operation of the store keeps trying.
-pub(crate) const OPERATION_TIMEOUT: Duration = super::types::CALL_TIMEOUT;
+pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIMEOUT;
 
 /// The most writes that are started together.
 const MAX_WRITES: usize = 4096;

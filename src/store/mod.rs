@@ -45,51 +45,36 @@
 //! | `placement`, `versions`, `limits` | Define the replicas of a key, entries with their versions, and size limits. |
 
 pub(crate) mod access;
-mod cluster;
+pub(crate) mod client_reads;
+pub(crate) mod cluster;
 #[doc(hidden)]
 pub mod consensus;
 #[doc(hidden)]
 pub mod dedup;
+mod directory_claim;
 #[doc(hidden)]
 pub mod durable;
-#[doc(hidden)]
-pub mod features;
-pub mod handler;
-mod identity;
 mod legacy;
-pub mod limits;
-mod lookup;
-mod moving;
 #[doc(hidden)]
 pub mod partitions;
 #[doc(hidden)]
-pub mod placement;
-#[doc(hidden)]
-pub mod reading;
+pub mod peer_wire;
 #[doc(hidden)]
 pub mod rebalance;
+mod rebalance_driver;
 mod released_paths;
+mod replica_reads;
 #[doc(hidden)]
 pub mod replication;
-#[doc(hidden)]
-pub mod request;
 mod restart;
-pub(crate) mod status;
 mod storage;
 #[allow(clippy::module_inception)]
 pub mod store;
 #[doc(hidden)]
 pub mod table;
 mod threads;
-#[doc(hidden)]
-pub mod types;
-#[doc(hidden)]
-pub mod updates;
-#[doc(hidden)]
-pub mod versions;
+pub(crate) mod thrift_port;
 mod watching;
-#[doc(hidden)]
-pub mod wire;
 #[doc(hidden)]
 pub mod writing;
 
@@ -97,12 +82,18 @@ pub mod writing;
 // paths that `tests/released/interface.rs` imports stay.
 #[doc(inline)]
 pub use {
+    crate::protocol::limits,
+    crate::protocol::placement::Key,
+    crate::protocol::request::WriteOutcome,
+    crate::protocol::types::{Mutation, Refusal},
+    crate::protocol::versions::{Entry, Value},
     durable::{directory::Directory, engine::SyncMode},
-    placement::Key,
-    request::WriteOutcome,
-    types::{Mutation, Refusal},
-    versions::{Entry, Value},
 };
+
+/// Serves a store over Thrift.
+pub mod handler {
+    pub use super::thrift_port::{SERVICE, StoreHandler};
+}
 
 #[doc(hidden)]
 pub use released_paths::*;

@@ -3,11 +3,13 @@
 //! They are hidden aliases that keep old programs compiling. Code in this crate uses the current paths.
 
 pub use super::partitions::quorum;
-pub use super::reading::{list, network_scan};
 pub use super::rebalance::sequence as write_sequence;
 pub use super::replication as copies;
 pub use super::replication::key_writes;
-pub use super::writing::primary_clocks;
+pub use crate::protocol::primary_clocks;
+pub use crate::protocol::scan as reading;
+pub use crate::protocol::scan::{list, network_scan};
+pub use crate::protocol::{features, placement, request, types, updates, versions, wire};
 
 /// The old name of `dedup`.
 pub mod once {

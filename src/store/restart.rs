@@ -21,21 +21,21 @@ use log::{info, warn};
 use super::cluster::view::View;
 use super::consensus::{Consensus, PromiseFile};
 use super::dedup::deduplicator::Deduplicator;
+use super::directory_claim::Claim;
 use super::durable::directory::{Directory, State};
 use super::durable::row::{Change, Stored};
-use super::identity::Claim;
 use super::partitions::guard::PartitionGuard;
-use super::placement::{Key, Placement};
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
-use super::request::Sum;
 use super::storage::Storage;
 use super::table::{STRIPES, Table};
-use super::updates::parse_number;
-use super::versions::written_at;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
+use crate::protocol::placement::{Key, Placement};
+use crate::protocol::request::Sum;
+use crate::protocol::updates::parse_number;
+use crate::protocol::versions::written_at;
 use crate::sys::{Instant, random_bits};
 
 /// The maximum age, in milliseconds, of a write whose id is recovered from disk. The ids are needed to

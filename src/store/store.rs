@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::client_reads::fetch::Fetcher;
+use super::client_reads::scan::Scanner;
 use super::cluster::peers::Peers;
 use super::cluster::throttle::Throttle;
 use super::cluster::view::View;
@@ -10,26 +12,19 @@ use super::consensus::Consensus;
 use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::Directory;
 use super::legacy::LegacyNodes;
-use super::limits::StoreLimits;
-use super::lookup::Lookup;
-use super::moving::members::Members;
-use super::moving::puller::Puller;
-use super::moving::source::PageSource;
-use super::moving::status_exchange::StatusExchange;
-use super::moving::sweeper::Sweeper;
 use super::partitions::confirmations::Confirmations;
 use super::partitions::guard::PartitionGuard;
 use super::partitions::losses::PartitionLosses;
-use super::reading::fetch::Fetcher;
-use super::reading::list::Lister;
-use super::reading::scan::Scanner;
+use super::rebalance_driver::members::Members;
+use super::rebalance_driver::puller::Puller;
+use super::rebalance_driver::source::PageSource;
+use super::rebalance_driver::status_exchange::StatusExchange;
+use super::rebalance_driver::sweeper::Sweeper;
+use super::replica_reads::Lookup;
 use super::replication::coordinator::Coordinator;
 use super::replication::receiver::ReplicaReceiver;
-use super::request::{Terms, WriteOutcome};
 use super::restart::Restart;
 use super::storage::Storage;
-use super::types::{Mutation, Refusal, call_deadline};
-use super::versions::Entry;
 use super::watching::Watches;
 use super::writing::expiry::Expiry;
 use super::writing::oneway_puts::OnewayPuts;
@@ -41,6 +36,11 @@ use crate::base::refusal::StoreError;
 use crate::base::shutdown::Shutdown;
 use crate::diststore::KeyPage;
 use crate::node::Node;
+use crate::protocol::limits::StoreLimits;
+use crate::protocol::request::{Terms, WriteOutcome};
+use crate::protocol::scan::list::Lister;
+use crate::protocol::types::{Mutation, Refusal, call_deadline};
+use crate::protocol::versions::Entry;
 
 /// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
 /// other nodes.

@@ -7,14 +7,14 @@ use log::warn;
 
 use super::cluster::watchdog::watch_calls;
 use super::legacy::{Checker, SYNC_INTERVAL};
-use super::moving::status_exchange::POLL_INTERVAL;
-use super::moving::sweeper::LastSweep;
-use super::placement::NodeId;
+use super::rebalance_driver::status_exchange::POLL_INTERVAL;
+use super::rebalance_driver::sweeper::LastSweep;
 use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
 use super::table::Cursor;
 use crate::base::error::Error;
+use crate::protocol::placement::NodeId;
 use crate::sys::{Mutex, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.

@@ -4,7 +4,7 @@
 use thrift::protocol::{TBinaryOutputProtocol, TSerializable};
 use thrifty_p2p::diststore::{KeyValue, NodeId};
 use thrifty_p2p::locator::{Location, Member, Status};
-use thrifty_p2p::store::placement::{self, Placement};
+use thrifty_p2p::protocol::placement::{self, Placement};
 
 /// The longest string that is accepted.
 const MAX_STRING: usize = 17 * 1024 * 1024;

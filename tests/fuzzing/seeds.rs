@@ -18,7 +18,7 @@ use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
     NetworkTime, Status, TBaseSyncClient, TLocatorSyncClient, TimeSource,
 };
-use thrifty_p2p::store::placement;
+use thrifty_p2p::protocol::placement;
 use thrifty_p2p::store::table::stripe_of;
 
 /// A name and an input.

@@ -21,7 +21,7 @@ from typing import NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
-FOLDERS = [f"src/{name}" for name in ["store", "client", "node", "rpc", "membership", "sys", "redis"]]
+FOLDERS = [f"src/{name}" for name in ["store", "client", "protocol", "node", "rpc", "membership", "sys", "redis"]]
 
 # The time limit of one run of the simulator, in seconds, and the exit status of `timeout` when it is reached.
 TIME_LIMIT = 240

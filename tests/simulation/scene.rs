@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use log::info;
 use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::protocol::placement::{Key, NodeId, Placement};
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::store::placement::{Key, NodeId, Placement};
 
 use crate::cluster::{Cluster, client, location};
 use crate::judge::{Judge, value_of};

@@ -12,8 +12,8 @@ use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::store::placement::Key;
 
 use crate::cluster::{Cluster, client, location};
 use crate::counters::Counters;

@@ -12,11 +12,11 @@ use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
 use crate::durable::{Durable, put, value};
 use parking_lot::Mutex;
+use thrifty_p2p::protocol::placement::Key;
+use thrifty_p2p::protocol::versions::Entry;
 use thrifty_p2p::store::durable::directory::Directory;
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
 use thrifty_p2p::store::durable::row::{Change, Stored};
-use thrifty_p2p::store::placement::Key;
-use thrifty_p2p::store::versions::Entry;
 
 /// Runs a node that must end at once, with status 4. Returns what it says.
 fn refused(data: &Path, options: &[&str]) -> String {

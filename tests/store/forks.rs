@@ -9,7 +9,7 @@ use crate::common::{NodeProcess, ended};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::{Mutation, RingClient};
 use thrifty_p2p::location::Location;
-use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::protocol::placement::Key;
 
 /// Names the node to the process that forks, which runs the same test.
 const NODE: &str = "NODE_OF_A_PROCESS_THAT_FORKS";

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::protocol::placement::Key;
+use thrifty_p2p::protocol::versions::Entry;
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
 use thrifty_p2p::store::durable::row::Change;
-use thrifty_p2p::store::placement::Key;
-use thrifty_p2p::store::versions::Entry;
 
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{Stores, settle, stats};

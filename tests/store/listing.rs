@@ -11,8 +11,8 @@ use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::{KeyPage, ListedKey};
 use thrifty_p2p::error::Error;
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::store::limits::MAX_KEY;
-use thrifty_p2p::store::placement::Key;
 
 /// Keys with the sizes of their values.
 type Model = BTreeMap<Vec<u8>, i64>;

@@ -7,7 +7,7 @@ use thrifty_p2p::diststore as wire;
 use thrifty_p2p::hash_ring::HashRing;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::{Member, Status, Tags};
-use thrifty_p2p::store::placement::{Key, NodeId, Placement, zones};
+use thrifty_p2p::protocol::placement::{Key, NodeId, Placement, zones};
 
 /// A process with a zone, or with none for 0.
 fn node(port: u16, zone: u16) -> NodeId {

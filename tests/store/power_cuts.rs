@@ -21,12 +21,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use disk::Disk as CutDisk;
+use thrifty_p2p::protocol::placement::Key;
+use thrifty_p2p::protocol::versions::{Entry, Value};
 use thrifty_p2p::store::durable::committer::{Disk, PATIENCE};
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, OnStored, SyncMode};
 use thrifty_p2p::store::durable::row::Change;
-use thrifty_p2p::store::placement::Key;
 use thrifty_p2p::store::table::Table;
-use thrifty_p2p::store::versions::{Entry, Value};
 use trace::Event;
 
 use crate::common::skip;

@@ -10,8 +10,8 @@ use crate::common::{NodeProcess, SOON, eventually};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::error::Error;
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::store::limits::{MAX_KEY, MAX_VALUE};
-use thrifty_p2p::store::placement::Key;
 
 fn client_of(stores: &Stores, index: usize) -> RingClient {
     RingClient::connect(&stores.nodes[index].location).unwrap()

@@ -15,8 +15,8 @@ use crate::base::error::Error;
 use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
 use crate::hashing::hash_ring::point;
-use crate::store::reading::network_scan::Chunk;
-use crate::store::reading::scan::size;
+use crate::protocol::scan::network_scan::Chunk;
+use crate::store::client_reads::scan::size;
 use crate::store::table::STRIPES;
 
 /// The most bytes of pairs with a prefix that a dump sorts in memory.

@@ -18,9 +18,9 @@ use crate::base::parallel::alongside;
 use crate::base::plural::counted;
 use crate::client::ring::{Mutation, RingClient};
 use crate::client::unwritten::Unwritten;
-use crate::store::placement::Key;
-use crate::store::types::unix_millis;
-use crate::store::versions::Value;
+use crate::protocol::placement::Key;
+use crate::protocol::types::unix_millis;
+use crate::protocol::versions::Value;
 use crate::sys::{Instant, thread};
 
 /// The maximum size of one batch, in lines and in bytes. A full batch is sent as several messages.

@@ -10,7 +10,7 @@ use super::table::{Origin, TableReader};
 use super::text::Text;
 use super::tsv::BadLine;
 use crate::base::error::Error;
-use crate::store::limits::{MAX_KEY, MAX_VALUE};
+use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
 
 enum Parser {
     TableReader(Box<TableReader>),

@@ -14,7 +14,7 @@
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read};
 
-use crate::store::limits::{MAX_KEY, MAX_VALUE};
+use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
 
 /// The length of the longest escape of one byte: `\xff`.
 const MAX_ESCAPE: usize = 4;

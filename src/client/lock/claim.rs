@@ -13,8 +13,8 @@ use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
 use crate::base::retry::jittered;
 use crate::client::{Conditional, RingClient};
-use crate::store::placement::Key;
-use crate::store::types::MAX_WAIT;
+use crate::protocol::placement::Key;
+use crate::protocol::types::MAX_WAIT;
 use crate::sys::{self, Instant, process, random_bits, thread};
 
 /// How far the cluster time may jump ahead when another node becomes the primary, or corrects its clock.

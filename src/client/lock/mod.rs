@@ -20,7 +20,7 @@ use super::RingClient;
 use super::topology::Target;
 use crate::base::error::Error;
 use crate::diststore::TStoreSyncClient;
-use crate::store::features::Feature;
+use crate::protocol::features::Feature;
 use crate::sys::thread;
 
 /// A lock that this process has taken with [`RingClient::lock`]. A background thread renews it, and dropping it

@@ -29,8 +29,8 @@ use crate::base::error::Error;
 use crate::client::Conditional;
 use crate::client::bulk::keys::{Escapes, Keys};
 use crate::node::Node;
+use crate::protocol::placement::Key;
 use crate::service::handler::{LocatorHandler, serve};
-use crate::store::placement::Key;
 use common::CommonOptions;
 
 pub(crate) use arguments::duration;

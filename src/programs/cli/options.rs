@@ -24,7 +24,7 @@ use crate::node::endpoint::{BindOptions, FIRST_PORT};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::discover::{all_peers, check_peer, find_peer_of_kind};
 use crate::rpc::tls::identity::Identity;
-use crate::store::handler::SERVICE;
+use crate::store::thrift_port::SERVICE;
 use crate::sys::thread;
 
 /// The service type of every location node.

@@ -11,7 +11,7 @@ use log::warn;
 use crate::base::error::Error;
 use crate::client::bulk::keys::{Escapes, Keys};
 use crate::programs::cli;
-use crate::store::limits::MAX_KEY;
+use crate::protocol::limits::MAX_KEY;
 
 #[derive(Args)]
 pub struct Input {

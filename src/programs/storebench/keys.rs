@@ -3,8 +3,8 @@
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::client::ring::RingClient;
+use crate::protocol::placement::Key;
 use crate::rpc::dialer::Dialer;
-use crate::store::placement::Key;
 
 /// A benchmark key: the prefix `sb/`, which separates it from other users' keys, followed by nine digits.
 pub type KeyBytes = [u8; 12];

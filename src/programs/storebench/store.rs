@@ -11,9 +11,9 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::client::ring::RingClient;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient, Write};
+use crate::protocol::placement::Key;
+use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
-use crate::store::placement::Key;
-use crate::store::types::Client;
 
 /// The store under test, and the way in which the benchmark calls it.
 pub struct Store<'a> {

@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 use self::job::{Exit, Job};
 use crate::client::{Lock, RingClient};
 use crate::programs::cli::{self, ClientOptions};
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
 use crate::sys::Instant;
 
 /// The exit status if the lock was lost while the command ran.

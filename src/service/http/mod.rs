@@ -28,7 +28,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::hashing::hash_ring::point;
 use crate::node::Node;
-use crate::node::status::network::NetworkStatus;
+use crate::status::network::NetworkStatus;
 use metrics::Metrics;
 
 pub(crate) use server::HttpService;

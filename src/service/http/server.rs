@@ -8,11 +8,11 @@ use super::cache::Cache;
 use super::request::{Next, Request, Requests};
 use super::{Source, metrics};
 use crate::base::error::Error;
-use crate::node::status::network::member_json;
 use crate::rpc::dispatch::Protocol;
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
+use crate::status::network::member_json;
 use crate::sys::random_bits;
 
 /// The status page. `NONCE` is replaced by a random string in each response. The content security policy lets

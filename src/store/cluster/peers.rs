@@ -8,12 +8,12 @@ use super::view::View;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::StoreSyncClient;
-use crate::rpc::pool::Pool;
-use crate::store::placement::NodeId;
-use crate::store::types::{
+use crate::protocol::placement::NodeId;
+use crate::protocol::types::{
     Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, split_client,
 };
-use crate::store::wire::refused;
+use crate::protocol::wire::refused;
+use crate::rpc::pool::Pool;
 use crate::sys::{Instant, Mutex};
 
 /// A leaving node that has not replied for this long has exited or is hanging. Either way it has stopped

@@ -6,7 +6,7 @@ use arc_swap::ArcSwapOption;
 
 use super::state::LeaseStatus;
 use crate::base::location::Location;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 use crate::sys::Instant;
 
 /// The latest lease status of this node. Only the driver replaces it, while holding the driver's lock.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 /// The limit on the number of members, and also on the number of absent members. It is far above the dozens
 /// of nodes that a store is designed for.

@@ -21,7 +21,7 @@ use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS, TIE_BREAKER_SILEN
 use super::report::Report;
 use super::state::{LeaseStatus, LocalView, Promises};
 use crate::base::location::Location;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 /// The consensus state of one node.
 #[derive(Debug)]

@@ -29,9 +29,9 @@ use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::diststore::{self as wire, StoreSyncClient, TStoreSyncClient};
 use crate::node::Node;
+use crate::protocol::placement::NodeId;
+use crate::protocol::types::{Client, PEER_TIMEOUTS, Refusal};
 use crate::rpc::pool::Pool;
-use crate::store::placement::NodeId;
-use crate::store::types::{Client, PEER_TIMEOUTS, Refusal};
 use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
 
 /// The time between two ticks.

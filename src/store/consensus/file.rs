@@ -17,7 +17,7 @@ use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::base::error::Error;
 use crate::diststore as wire;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 use crate::sys::{is_out_of_space, sync_all, sync_directory};
 
 const FORMAT: u8 = 1;

@@ -10,7 +10,7 @@ use super::configuration::{
 use super::peer_reports::PeerReports;
 use super::report::Report;
 use crate::base::location::Location;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 /// The information from which a node plans the next configuration.
 pub(super) struct Plan<'a> {

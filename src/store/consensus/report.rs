@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::configuration::{Configuration, ConfigurationId, ExitStatuses, Voter, VotingMember};
 use super::paxos::PaxosState;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 /// The consensus state of the sending node. The vote, the exit statuses and the grant apply only to the
 /// configuration whose id is `stamp`.

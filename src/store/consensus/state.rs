@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::configuration::{Configuration, Voter};
 use super::paxos::PaxosState;
 use crate::base::location::Location;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 /// What gossip and the store on this node currently know. The core receives it with every tick.
 #[derive(Debug, Clone, Default)]

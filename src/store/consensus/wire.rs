@@ -8,7 +8,7 @@ use super::paxos::{Ballot, PaxosState};
 use super::report::{Relayed, Report};
 use super::state::Promises;
 use crate::diststore as wire;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 /// A decoded value, or a message that says why the input is invalid.
 type Decoded<T> = Result<T, String>;

@@ -34,14 +34,14 @@ use super::sums::Sums;
 use crate::base::parallel::parallel_map;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::{Executed, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::protocol::types::ATTEMPT_LIFETIME_MS;
+use crate::protocol::versions::writer_of;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::lookup::Lookup;
-use crate::store::placement::{Key, NodeId};
-use crate::store::request::{Executed, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::store::replica_reads::Lookup;
 use crate::store::storage::Storage;
-use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::versions::writer_of;
 use crate::sys::{Instant, Mutex};
 
 /// The longest time that a call can take to reach this node, in milliseconds. After a longer delay, the

@@ -15,10 +15,10 @@
 //! earlier attempts may have gone to other processes and the condition can still become true.
 
 use super::records::{MAX_RECORDS, RUN, Record, Records};
-use crate::store::types::ATTEMPT_LIFETIME_MS;
+use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::sys::{Mutex, MutexGuard};
 
-pub use crate::store::request::{WriteId, WriteIds, WriteOutcome};
+pub use crate::protocol::request::{WriteId, WriteIds, WriteOutcome};
 
 /// The result of one write, in the form in which it is transferred to a new replica of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

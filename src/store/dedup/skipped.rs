@@ -16,11 +16,11 @@ use std::ops::Range;
 
 use super::deduplicator::Deduplicator;
 use super::result_cache::WriteStatus;
-use crate::store::placement::Key;
-use crate::store::request::{WriteId, WriteOutcome, ids_of};
+use crate::protocol::placement::Key;
+use crate::protocol::request::{WriteId, WriteOutcome, ids_of};
+use crate::protocol::types::ATTEMPT_LIFETIME_MS;
+use crate::protocol::versions::{undo_of, writer_of, written_at};
 use crate::store::storage::pending_writes::PendingEntry;
-use crate::store::types::ATTEMPT_LIFETIME_MS;
-use crate::store::versions::{undo_of, writer_of, written_at};
 
 /// A range of versions of one key whose writes never take effect, because the key's primary wrote a later
 /// version without knowing of them.

@@ -7,8 +7,8 @@
 
 use std::collections::HashMap;
 
-use crate::store::request::{Sum, WriteId};
-use crate::store::types::ATTEMPT_LIFETIME_MS;
+use crate::protocol::request::{Sum, WriteId};
+use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::sys::{Mutex, MutexGuard};
 
 /// The number of separately locked parts of the cache.

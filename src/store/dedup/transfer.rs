@@ -21,10 +21,10 @@ use log::debug;
 use super::deduplicator::Deduplicator;
 use super::result_cache::{CachedResult, END, ResultPage};
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::store::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::{Sum, WriteId, WriteOutcome};
+use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::store::rebalance::Pull;
-use crate::store::request::{Sum, WriteId, WriteOutcome};
-use crate::store::types::ATTEMPT_LIFETIME_MS;
 
 impl Deduplicator {
     /// Copies the results of recent writes from `source`. The caller has already copied its keys from there.

@@ -29,7 +29,7 @@ use super::row::Change;
 use super::sync_timer::SyncTimer;
 pub use crate::base::refusal::IS_FULL;
 use crate::base::refusal::StoreError;
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
 
 /// The maximum size of the queue, in bytes. While the queue is larger, `append` blocks.

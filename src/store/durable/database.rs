@@ -246,7 +246,7 @@ mod tests {
     use std::mem::ManuallyDrop;
 
     use super::*;
-    use crate::store::placement::Key;
+    use crate::protocol::placement::Key;
 
     #[test]
     fn a_worker_that_was_busy_for_thousands_of_batches_goes_on() {

@@ -28,10 +28,10 @@ use serde_json::{Value, json};
 
 use super::damage::damaged;
 use super::engine::{Engine, Fjall, MEMTABLE, SyncMode};
-use super::identity::{Identity, Origin, origin_without_identity};
+use super::provenance::{Identity, Origin, origin_without_identity};
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::store::placement::{NodeId, Placement};
+use crate::protocol::placement::{NodeId, Placement};
 use crate::store::rebalance::Saved;
 use crate::sys::{sync_all, sync_directory};
 

@@ -4,9 +4,9 @@
 //! Rows therefore sort in the same order as the table, and each stripe is one contiguous range. A row contains
 //! flags, the version, the write's id (if known), the expiry time (if any), and the value.
 
-use crate::store::placement::Key;
-use crate::store::request::{WriteId, WriteOutcome};
-use crate::store::versions::{Entry, Value};
+use crate::protocol::placement::Key;
+use crate::protocol::request::{WriteId, WriteOutcome};
+use crate::protocol::versions::{Entry, Value};
 
 /// The size of a point, in bytes.
 const POINT: usize = 4;

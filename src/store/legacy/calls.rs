@@ -17,12 +17,12 @@ use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
 use crate::locator;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
+use crate::protocol::placement::Key;
+use crate::protocol::types::Client;
+use crate::protocol::versions::{Entry, written_at};
 use crate::rpc::dialer::Timeouts;
 use crate::store::cluster::view::View;
-use crate::store::placement::Key;
 use crate::store::storage::Storage;
-use crate::store::types::Client;
-use crate::store::versions::{Entry, written_at};
 use crate::sys::{Instant, Mutex};
 
 /// The timeouts for each call to a legacy node. A read makes at most two calls to a node that does not reply.

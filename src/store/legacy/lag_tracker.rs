@@ -10,8 +10,8 @@ use std::sync::Arc;
 use crate::base::location::Location;
 use crate::hashing::hash_ring::HashRing;
 use crate::membership::{Member, Status};
-use crate::store::placement::Key;
-use crate::store::versions::{Entry, written_at};
+use crate::protocol::placement::Key;
+use crate::protocol::versions::{Entry, written_at};
 
 /// When a legacy node is found to be unresponsive, the writes of the preceding six seconds may not have reached
 /// it. This is longer than failure detection takes. In milliseconds.
@@ -325,7 +325,7 @@ mod tests {
 
     fn written(at: i64) -> Entry {
         Entry {
-            version: crate::store::versions::next_version(at, 0, 7),
+            version: crate::protocol::versions::next_version(at, 0, 7),
             value: None,
         }
     }

@@ -11,12 +11,12 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
+use crate::protocol::placement::Key;
+use crate::protocol::types::Client;
+use crate::protocol::versions::{Entry, written_at};
 use crate::rpc::dialer::Timeouts;
-use crate::store::placement::Key;
 use crate::store::rebalance::Phase;
 use crate::store::table::{Cursor, STRIPES};
-use crate::store::types::Client;
-use crate::store::versions::{Entry, written_at};
 use crate::sys::Instant;
 
 /// The time between two rounds of syncing the legacy nodes.

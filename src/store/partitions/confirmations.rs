@@ -14,10 +14,10 @@ use log::{debug, warn};
 use super::quorum::Quorum;
 use crate::base::parallel::parallel_map;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
+use crate::protocol::placement::NodeId;
+use crate::protocol::types::{Client, QUORUM_TIMEOUTS};
 use crate::rpc::pool::Pool;
 use crate::store::cluster::view::View;
-use crate::store::placement::NodeId;
-use crate::store::types::{Client, QUORUM_TIMEOUTS};
 use crate::sys::{Instant, Mutex};
 
 /// The pause between two rounds of requests while this node has enough confirmations.

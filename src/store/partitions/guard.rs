@@ -14,10 +14,10 @@ use super::confirmations::Confirmations;
 use super::hidden_keys::HiddenKeys;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::placement::NodeId;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
-use crate::store::placement::NodeId;
 use crate::sys::Instant;
 
 /// The reason that a node without a quorum gives when it refuses a call.

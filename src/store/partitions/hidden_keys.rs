@@ -12,10 +12,10 @@ use std::time::Duration;
 use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
 use crate::store::cluster::view::View;
-use crate::store::placement::Key;
 use crate::store::rebalance::Routing;
-use crate::store::versions::Entry;
 use crate::sys::Instant;
 
 /// How long it can take to prove that a down member's process has exited. The proof needs another member on

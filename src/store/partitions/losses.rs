@@ -24,10 +24,10 @@ use log::{debug, warn};
 
 use crate::base::location::Location;
 use crate::base::plural::counted;
+use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::versions::{Entry, writer_of, written_at};
 use crate::store::cluster::view::View;
-use crate::store::placement::{Key, NodeId, Placement};
 use crate::store::table::Table;
-use crate::store::versions::{Entry, writer_of, written_at};
 use crate::sys::Mutex;
 
 /// How long it usually takes to declare an unreachable member down, in milliseconds. A partition is assumed to
@@ -170,7 +170,7 @@ impl PartitionLosses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::versions::next_version;
+    use crate::protocol::versions::next_version;
 
     const PARTITION_AT: i64 = 1_700_000_000_000;
     const WRITER: u16 = 4;

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::location::Location;
-use crate::store::placement::{NodeId, Placement};
+use crate::protocol::placement::{NodeId, Placement};
 use crate::store::rebalance::Routing;
 
 /// How long a confirmation is valid, measured from when it was requested. This is shorter than the time it

@@ -13,10 +13,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::progress::PlacementHistory;
 use super::sequence::WriteSequence;
 use super::state::{DEFAULT_REPLICAS, Rebalance};
-use super::status::PlacementHistory;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 impl Rebalance {
     /// Starts a new placement list that contains only the current placement, and admits this node.

@@ -12,7 +12,7 @@ use std::iter;
 
 use super::state::{Authority, Rebalance};
 use crate::base::location::Location;
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
 
 impl Rebalance {
     /// Returns the absent members (removed, but able to return) that this node is waiting for, because they

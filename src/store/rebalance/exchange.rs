@@ -5,10 +5,10 @@
 //! stale statuses. Each status names the generation of the receiver that it is meant for, and it carries a
 //! sequence number, so that an older status never replaces a newer status.
 
+use super::progress::{PlacementHistory, RebalanceStatus};
 use super::state::Rebalance;
-use super::status::{PlacementHistory, RebalanceStatus};
-use crate::store::features::FEATURE_LEVEL;
-use crate::store::placement::NodeId;
+use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::placement::NodeId;
 
 /// The maximum number of placements accepted in a peer's status. Real placement lists are far shorter.
 const MAX_PLACEMENTS: usize = 1_000;

@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::progress::Phase;
 use super::state::Rebalance;
-use super::status::Phase;
 use crate::base::location::Location;
-use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::versions::{Entry, written_at};
+use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::versions::{Entry, written_at};
 
 /// The minimum time between losing a member and declaring it down, in milliseconds.
 const DETECTION_MS: i64 = 100;

@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::Rebalance;
-use crate::store::placement::NodeId;
+use crate::protocol::placement::NodeId;
 
 impl Rebalance {
     /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.

@@ -81,6 +81,7 @@ mod exchange;
 mod gaps;
 mod merge;
 mod outdated;
+mod progress;
 mod restore;
 mod routing;
 mod saved;
@@ -88,16 +89,15 @@ pub mod sequence;
 mod spare;
 mod state;
 mod state_machine;
-mod status;
 #[cfg(test)]
 mod tests;
 mod ticket;
 mod transfer;
 
 pub use gaps::Gap;
+pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
 pub use saved::{LostKeys, Reload, Restored, Saved, Used};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
-pub use status::{Phase, PlacementHistory, RebalanceStatus};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};

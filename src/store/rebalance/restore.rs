@@ -37,7 +37,7 @@ use std::sync::Arc;
 use super::gaps::Gap;
 use super::saved::{DiskState, LostKeys, Reload, Reserve, Restored, Saved, Used};
 use super::state::Rebalance;
-use crate::store::placement::{NodeId, Placement};
+use crate::protocol::placement::{NodeId, Placement};
 
 /// The longest absence, in milliseconds, after which the cluster still accepts the keys on a node's disk. The
 /// limit of 50 minutes is safely below the hour for which the cluster remembers deletions.

@@ -13,9 +13,9 @@ use super::gaps::Gap;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;
-use crate::store::features::Feature;
-use crate::store::placement::{Key, NodeId, Placement};
-use crate::store::versions::{Entry, writer_of};
+use crate::protocol::features::Feature;
+use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::versions::{Entry, writer_of};
 
 /// The node that answers a read of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub struct Routing {
     pub(super) missing: Vec<NodeId>,
     /// The members that had the writes which this node has missed, if no peer has those writes.
     pub(super) lost_sources: Vec<Location>,
-    /// The [feature level](crate::store::features) of each active peer that has sent its status.
+    /// The [feature level](crate::protocol::features) of each active peer that has sent its status.
     pub(super) feature_levels: BTreeMap<NodeId, i32>,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::store::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, NodeId, Placement};
 
 /// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::store::placement::NodeId;
-use crate::store::versions::next_version;
+use crate::protocol::placement::NodeId;
+use crate::protocol::versions::next_version;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// Assigns sequence numbers, starting at 1, to the writes of one process. Threads share one instance.

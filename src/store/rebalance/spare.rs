@@ -4,7 +4,7 @@ use std::iter;
 
 use super::Routing;
 use crate::base::location::Location;
-use crate::store::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, NodeId};
 
 impl Routing {
     /// Returns true if every key keeps a replica without `member`, and if a store with `--on-split stop` keeps

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::progress::{Phase, RebalanceStatus};
 use super::routing::Routing;
 use super::saved::{DiskState, Restored};
-use super::status::{Phase, RebalanceStatus};
 use super::ticket::WriteCounter;
 use crate::base::location::Location;
-use crate::store::placement::{NodeId, Placement};
+use crate::protocol::placement::{NodeId, Placement};
 use crate::store::table::Cursor;
 
 /// The replication factor that a cluster uses unless a node requires a different value.

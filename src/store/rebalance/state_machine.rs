@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::progress::Phase;
 use super::saved::Saved;
 use super::state::{Authority, MemberSnapshot, Rebalance};
-use super::status::Phase;
 use crate::base::location::Location;
-use crate::store::placement::{NodeId, Placement};
+use crate::protocol::placement::{NodeId, Placement};
 
 /// The maximum number of processes (runs of this node) that a status or a data directory lists.
 const MAX_PROCESSES: usize = 16;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::{MemberSnapshot, Phase, Rebalance};
 use crate::base::location::Location;
+use crate::protocol::placement::{Key, NodeId};
 use crate::store::partitions::quorum::Quorum;
-use crate::store::placement::{Key, NodeId};
 
 fn node(port: u16, generation: i64) -> NodeId {
     NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)

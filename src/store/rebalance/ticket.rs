@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicUsize, fence};
 
 use super::sequence::WriteSequence;
-use crate::store::placement::{NodeId, Placement};
+use crate::protocol::placement::{NodeId, Placement};
 
 /// Counts the writes in progress that started under the same current placement.
 #[derive(Debug, Default)]

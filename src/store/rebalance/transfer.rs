@@ -9,9 +9,9 @@ use std::iter;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::progress::Phase;
 use super::state::{AttemptId, Rebalance};
-use super::status::Phase;
-use crate::store::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, NodeId, Placement};
 use crate::store::table::{Cursor, Digests};
 
 /// A node's request for one page of the keys that it must store. The requesting node is called the puller.

@@ -16,15 +16,15 @@ use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
+use crate::protocol::placement::NodeId;
+use crate::protocol::request::{PendingWrite, WriteReply};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::losses::PartitionLosses;
-use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
-use crate::store::request::{PendingWrite, WriteReply};
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 

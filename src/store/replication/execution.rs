@@ -4,10 +4,10 @@
 use smallvec::{SmallVec, smallvec};
 
 use super::key_writes::KeyWrites;
+use crate::protocol::placement::NodeId;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::durable::row::Change;
-use crate::store::placement::NodeId;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::sys::Instant;
 

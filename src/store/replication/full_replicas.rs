@@ -12,8 +12,8 @@ use arc_swap::ArcSwap;
 use super::key_writes::KeyWrites;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::TStoreSyncClient;
+use crate::protocol::placement::NodeId;
 use crate::store::cluster::peers::Peers;
-use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 
 /// What a replica lacks, with the reason that it reported.

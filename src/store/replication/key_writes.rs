@@ -42,11 +42,11 @@ use std::sync::Arc;
 use smallvec::{SmallVec, smallvec};
 
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::store::placement::{Key, KeyBytes, NodeId};
+use crate::protocol::placement::{Key, KeyBytes, NodeId};
+use crate::protocol::request::{PendingWrite, Sum, WriteId, WriteOutcome};
+use crate::protocol::versions::{Entry, undo_of};
 use crate::store::rebalance::{Routing, WriteTicket};
-use crate::store::request::{PendingWrite, Sum, WriteId, WriteOutcome};
 use crate::store::storage::pending_writes::PendingEntry;
-use crate::store::versions::{Entry, undo_of};
 
 /// The reason for refusing a conditional write that raced with a write by another node.
 const OVERTAKEN: &str = "the write was rolled back because another node wrote the same key at the same time \

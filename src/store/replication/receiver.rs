@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::ids_of;
+use crate::protocol::wire::{from_copy, to_read_result};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::skipped::Skipped;
 use crate::store::durable::row::Change;
 use crate::store::partitions::losses::PartitionLosses;
-use crate::store::placement::{Key, NodeId};
-use crate::store::request::ids_of;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
 use crate::store::table::Applied;
-use crate::store::wire::{from_copy, to_read_result};
 use crate::sys::{ArcMutexGuard, Instant, Mutex, RawMutex};
 
 /// The locked list of the pending writes that one coordinator has sent to this node.

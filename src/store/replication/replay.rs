@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
+use crate::protocol::placement::NodeId;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
-use crate::store::placement::NodeId;
 use crate::store::rebalance::Routing;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::Orphan;

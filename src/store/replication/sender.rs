@@ -9,13 +9,13 @@ use crate::base::batches::batches;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::protocol::placement::NodeId;
+use crate::protocol::request::PendingWrite;
+use crate::protocol::types::SplitStoreClient;
+use crate::protocol::versions::Entry;
+use crate::protocol::wire::{from_read_result, to_copy};
 use crate::rpc::fanout::call_all;
 use crate::store::cluster::peers::Peers;
-use crate::store::placement::NodeId;
-use crate::store::request::PendingWrite;
-use crate::store::types::SplitStoreClient;
-use crate::store::versions::Entry;
-use crate::store::wire::{from_read_result, to_copy};
 
 /// The maximum size of the writes in one message, in bytes, unless a single write is larger. At this size the
 /// fixed cost of a call is small compared with the data, and the call still completes quickly.

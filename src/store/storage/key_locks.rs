@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use crate::store::placement::{Key, KeyBytes};
+use crate::protocol::placement::{Key, KeyBytes};
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// The number of separately locked parts of the set of locked keys. It is large enough that threads rarely

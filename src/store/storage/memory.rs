@@ -11,7 +11,7 @@ use std::time::Duration;
 use log::warn;
 
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::store::limits::StoreLimits;
+use crate::protocol::limits::StoreLimits;
 use crate::store::table::Usage;
 use crate::sys::Instant;
 

@@ -19,14 +19,14 @@ use self::memory::MemoryBudget;
 use self::pending_writes::PendingWrites;
 use crate::base::error::Error;
 use crate::base::refusal::StoreError;
+use crate::protocol::limits::StoreLimits;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
 use crate::store::durable::room::Need;
 use crate::store::durable::row::{Change, STORED_OVERHEAD};
-use crate::store::limits::StoreLimits;
-use crate::store::placement::Key;
 use crate::store::table::{Page, Table, Usage};
-use crate::store::versions::Entry;
 
 /// This node's data. Shared between threads; each field does its own locking.
 #[derive(Default)]

@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::store::placement::{Key, NodeId};
-use crate::store::request::{Sum, WriteId, WriteOutcome};
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::{Sum, WriteId, WriteOutcome};
+use crate::protocol::versions::Entry;
 use crate::store::table::Held;
-use crate::store::versions::Entry;
 use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 
 /// A replicated write that this node does not yet know to be committed.
@@ -30,7 +30,7 @@ pub struct PendingEntry {
     /// The version of the write.
     pub version: i64,
     /// The version that the write replaces, if the write depends on the previous entry. See
-    /// [`PendingWrite`](crate::store::request::PendingWrite).
+    /// [`PendingWrite`](crate::protocol::request::PendingWrite).
     pub replaces: Option<i64>,
     /// The id of the write, if it is known.
     pub id: Option<WriteId>,

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use super::capacity::fit;
 use super::row::Row;
-use crate::store::versions::Value;
+use crate::protocol::versions::Value;
 use crate::sys::Buffer;
 
 /// The number of slots in a chunk. More slots would make copying a chunk slower, and fewer slots would need more

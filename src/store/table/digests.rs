@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Cursor, LOCKED_SCAN, Row, Table};
-use crate::store::placement::Key;
-use crate::store::versions::Entry;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
 
 /// The number of buckets per stripe. A bucket is a range of points whose contents two nodes compare by digest.
 pub const BUCKETS: usize = 256;

@@ -29,8 +29,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use self::chunks::Slot;
 use self::row::OVERHEAD;
 use self::stripe::Stripe;
-use crate::store::placement::Key;
-use crate::store::versions::Entry;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
 
 pub use self::digests::{BUCKETS, Digests, bucket_at};
@@ -45,7 +45,7 @@ pub(crate) use self::sorted::Span;
 pub const STRIPES: usize = 256;
 
 /// Up to this many keys are counted exactly. In a larger table, the count is estimated.
-pub(super) const COUNTED: usize = 50_000;
+pub(crate) const COUNTED: usize = 50_000;
 
 /// The number of points sampled per stripe to estimate a count.
 const PROBES: usize = 64;

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use super::row::Row;
 use super::{BUCKETS, Cursor, STRIPES, Table, bucket_at};
-use crate::store::placement::Key;
-use crate::store::versions::Entry;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
 
 /// The maximum size of one page for another node or a client, in bytes.
 pub(crate) const PAGE: usize = 1024 * 1024;

@@ -2,7 +2,7 @@
 
 use super::block::{Block, Item};
 use super::chunks::{Chunks, Slot};
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
 
 #[derive(Debug, Default)]
 pub(super) struct PointIndex {

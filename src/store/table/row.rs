@@ -13,8 +13,8 @@
 //! A large row keeps its key and value in a [`Value`] of their own. Readers share that allocation, so that no
 //! long copy is made while a stripe is locked.
 
-use crate::store::placement::Key;
-use crate::store::versions::{Entry, Value, written_at};
+use crate::protocol::placement::Key;
+use crate::protocol::versions::{Entry, Value, written_at};
 
 /// The estimated memory for a row in addition to its key and value, in bytes.
 pub(super) const OVERHEAD: usize = 50;

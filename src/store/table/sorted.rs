@@ -8,7 +8,7 @@
 use super::pages::SCAN_LIMIT;
 use super::row::Row;
 use super::{LOCKED_SCAN, STRIPES, Table};
-use crate::store::versions::{Entry, Value};
+use crate::protocol::versions::{Entry, Value};
 
 /// The number of rows that the first round reads from each stripe. That is enough for a few hundred keys. Each
 /// further round reads twice as many, until it reads [`LARGE_ROUND`] rows in all.

@@ -4,7 +4,7 @@ use super::chunks::{Chunks, Slot};
 use super::key_index::KeyIndex;
 use super::point_index::{PointIndex, Position};
 use super::row::Row;
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
 
 #[derive(Debug, Default)]
 pub(super) struct Stripe {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::row::OVERHEAD;
 use super::*;
 use crate::base::location::Location;
-use crate::store::placement::{NodeId, Placement};
-use crate::store::versions::Value;
+use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::versions::Value;
 
 fn entry(version: i64, value: &str) -> Entry {
     Entry {

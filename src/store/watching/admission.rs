@@ -13,10 +13,10 @@ use std::time::Duration;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::StoreSyncClient;
+use crate::protocol::types::{Client, WAIT_TIMEOUTS};
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::pool::Pool;
 use crate::store::cluster::view::View;
-use crate::store::types::{Client, WAIT_TIMEOUTS};
 use crate::sys::Mutex;
 
 /// Shared between threads.

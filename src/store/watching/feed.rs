@@ -17,11 +17,11 @@ use super::admission::{Admission, over_limit};
 use crate::base::refusal::StoreError;
 use crate::base::retry::jittered;
 use crate::diststore::{CommittedKeys, TStoreSyncClient};
+use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::types::{Client, MAX_WAIT};
 use crate::store::cluster::view::View;
-use crate::store::placement::{NodeId, Placement};
 use crate::store::storage::Storage;
 use crate::store::storage::key_log::{KeyLog, Place};
-use crate::store::types::{Client, MAX_WAIT};
 use crate::sys::{Instant, Mutex, thread};
 
 /// The pause after a follower's first failed call. It doubles with each further failure, up to the maximum.

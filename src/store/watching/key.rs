@@ -11,17 +11,17 @@ use super::admission::Admission;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::base::retry::jittered;
 use crate::diststore::{ReadResult, TStoreSyncClient};
+use crate::protocol::features::Feature;
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::types::{Client, MAX_WAIT, in_millis, wait_millis};
+use crate::protocol::versions::Entry;
+use crate::protocol::wire::to_read_result;
+use crate::store::client_reads::fetch::Fetcher;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::features::Feature;
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::placement::{Key, NodeId};
-use crate::store::reading::fetch::Fetcher;
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
-use crate::store::types::{Client, MAX_WAIT, in_millis, wait_millis};
-use crate::store::versions::Entry;
-use crate::store::wire::to_read_result;
 use crate::sys::Instant;
 
 /// The pause before a wait is routed again. A change to the rebalance ends the pause early. It is longer than the

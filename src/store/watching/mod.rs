@@ -27,14 +27,14 @@ use self::monitor::Monitor;
 use self::prefix::PrefixWaits;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{ChangedKeys, CommittedKeys, ReadResult};
+use crate::protocol::features::Feature;
+use crate::protocol::types::MAX_WAIT;
+use crate::store::client_reads::fetch::Fetcher;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::features::Feature;
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::reading::fetch::Fetcher;
 use crate::store::storage::Storage;
 use crate::store::storage::key_log::Place;
-use crate::store::types::MAX_WAIT;
 use crate::sys::Instant;
 
 /// Answers the long polls of clients and of other nodes. Shared between threads.

@@ -21,13 +21,13 @@ use log::debug;
 
 use super::writer::Writer;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::placement::Key;
+use crate::protocol::request::{Condition, WriteRequest};
+use crate::protocol::types::call_deadline;
 use crate::store::cluster::view::View;
-use crate::store::placement::Key;
 use crate::store::rebalance::ReadRoute;
-use crate::store::request::{Condition, WriteRequest};
 use crate::store::storage::Storage;
 use crate::store::table::{Cursor, PAGE, Row, STRIPES};
-use crate::store::types::call_deadline;
 use crate::sys::Instant;
 
 /// The pause between two pages of the scan, unless many values have expired.

@@ -19,8 +19,9 @@
 //! This module calls `replication` and the parts below it.
 
 pub(super) mod expiry;
-pub(crate) mod forwarder;
 pub(super) mod oneway_puts;
 pub(super) mod primary;
-pub mod primary_clocks;
 pub(crate) mod writer;
+
+// A released path.
+pub use crate::protocol::primary_clocks;

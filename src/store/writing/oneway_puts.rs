@@ -13,14 +13,14 @@ use log::{debug, warn};
 use super::primary::Primary;
 use super::writer::Writer;
 use crate::base::refusal::StoreError;
+use crate::protocol::placement::Key;
+use crate::protocol::request::{Condition, WriteRequest};
+use crate::protocol::types::call_deadline;
+use crate::protocol::versions::{Entry, Value, written_at};
 use crate::store::cluster::view::View;
 use crate::store::legacy::{LegacyNodes, WaitingPut};
-use crate::store::lookup::Lookup;
-use crate::store::placement::Key;
-use crate::store::request::{Condition, WriteRequest};
+use crate::store::replica_reads::Lookup;
 use crate::store::storage::Storage;
-use crate::store::types::call_deadline;
-use crate::store::versions::{Entry, Value, written_at};
 
 /// The maximum number of queued puts that one call of `execute_waiting_puts` executes.
 const PUTS_PER_PASS: usize = 64;

@@ -26,19 +26,19 @@ use std::time::Duration;
 
 use self::batch::{LockedKey, TicketedKey, WriteBatch};
 use crate::base::refusal::RefusalKind;
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::{Condition, Executed, WriteReply, WriteRequest};
+use crate::protocol::versions::Entry;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;
 use crate::store::legacy::LegacyNodes;
-use crate::store::lookup::Lookup;
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::placement::{Key, NodeId};
 use crate::store::rebalance::{Routing, WriteTicket};
+use crate::store::replica_reads::Lookup;
 use crate::store::replication::coordinator::Coordinator;
 use crate::store::replication::execution::Execution;
-use crate::store::request::{Condition, Executed, WriteReply, WriteRequest};
 use crate::store::storage::Storage;
-use crate::store::versions::Entry;
 use crate::sys::Instant;
 
 /// How long a batch waits in total for keys that other writes have locked.

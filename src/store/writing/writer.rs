@@ -16,25 +16,25 @@ use std::sync::atomic::Ordering::Relaxed;
 use foldhash::fast::RandomState;
 use log::debug;
 
-use super::forwarder::{SendMode, WriteForwarder};
 use super::primary::Primary;
 use crate::base::collector::Collector;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
+use crate::protocol::features::Feature;
+use crate::protocol::forwarder::{SendMode, WriteForwarder};
+use crate::protocol::limits::{MAX_VALUE, StoreLimits};
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::{
+    Condition, Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+};
+use crate::protocol::types::{CALL_TIMEOUT, Mutation};
+use crate::protocol::versions::Value;
+use crate::protocol::wire::has_updates;
 use crate::rpc::batcher::OnReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::features::Feature;
-use crate::store::limits::{MAX_VALUE, StoreLimits};
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::placement::{Key, NodeId};
-use crate::store::request::{
-    Condition, Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
-};
-use crate::store::types::{CALL_TIMEOUT, Mutation};
-use crate::store::versions::Value;
-use crate::store::wire::has_updates;
 use crate::sys::{Instant, Mutex, thread};
 
 /// The result of a write, as its caller receives it.

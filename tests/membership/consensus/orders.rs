@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use thrifty_p2p::protocol::placement::NodeId;
 use thrifty_p2p::store::consensus::{
     Configuration, ExitStatus, ExitStatuses, PaxosState, Voter, VotingMember,
 };
-use thrifty_p2p::store::placement::NodeId;
 
 use super::world::location;
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::Rng;
+use thrifty_p2p::protocol::placement::NodeId;
 use thrifty_p2p::store::consensus::{
     Configuration, ConfigurationId, Core, LeaseStatus, LocalView, Promises, Report,
 };
-use thrifty_p2p::store::placement::NodeId;
 
 /// The time between two ticks, and between two calls to a node.
 const STEP_MS: u64 = 250;

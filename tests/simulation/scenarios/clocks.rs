@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::locator::TLocatorSyncClient;
-use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::protocol::placement::Key;
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::{self, Host, Link, any, eventually, ms, sleep, up_to};

@@ -2,7 +2,7 @@
 
 use log::info;
 use thrifty_p2p::client::RingClient;
-use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::protocol::placement::Key;
 
 use crate::cluster::{Cluster, location};
 use crate::kernel::Link::Delays;

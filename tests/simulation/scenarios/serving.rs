@@ -3,7 +3,7 @@
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::parallel::parallel_map;
-use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::protocol::placement::Key;
 
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;

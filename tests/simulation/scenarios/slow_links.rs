@@ -5,7 +5,7 @@ use std::io::Write;
 use thrifty_p2p::bulk::dump::dump;
 use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::client::RingClient;
-use thrifty_p2p::store::placement::Key;
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, client, location};

@@ -5,8 +5,8 @@ use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::{self as wire, TStoreSyncClient, Update, UpdateKind, WriteResult};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::protocol::versions::{next_version, written_at};
 use thrifty_p2p::refusal::RefusalKind;
-use thrifty_p2p::store::versions::{next_version, written_at};
 
 use super::original::Original;
 use crate::attempts::write;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
+use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::refusal::RefusalKind;
-use thrifty_p2p::store::placement::Key;
 
 use super::original::Original;
 use crate::cluster::{call, client, location, stats};

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Core;
 use crate::base::location::Location;
+use crate::protocol::placement::NodeId;
 use crate::store::consensus::configuration::{
     Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
 };
@@ -11,7 +12,6 @@ use crate::store::consensus::leases::Leases;
 use crate::store::consensus::peer_reports::{CONTACT_MS, Direction, SILENCE_MS};
 use crate::store::consensus::report::Report;
 use crate::store::consensus::state::LocalView;
-use crate::store::placement::NodeId;
 
 /// How long a member that has lost its quorum lets requests wait before it starts to refuse them.
 ///

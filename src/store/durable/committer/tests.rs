@@ -3,8 +3,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
 use super::*;
+use crate::protocol::versions::Entry;
 use crate::store::durable::engine::{Fjall, MEMTABLE, OnStored};
-use crate::store::versions::Entry;
 
 /// An in-memory engine whose syncs wait for a gate and can be made to fail.
 #[derive(Default)]

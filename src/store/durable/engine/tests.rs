@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::super::journal::journals;
 use super::*;
-use crate::store::placement::Key;
-use crate::store::versions::Entry;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
 use crate::sys::thread;
 
 /// The size of a value. Twenty values are more waste than a quiet node tolerates.

@@ -1,9 +1,9 @@
 //! The state that the steps of the primary pass on to each other.
 
-use crate::store::placement::Key;
+use crate::protocol::placement::Key;
+use crate::protocol::request::{WriteReply, WriteRequest};
 use crate::store::rebalance::WriteTicket;
 use crate::store::replication::execution::Indexes;
-use crate::store::request::{WriteReply, WriteRequest};
 use crate::store::storage::key_locks::KeyGuard;
 use crate::store::table::Usage;
 

@@ -6,13 +6,13 @@ use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
 use crate::base::refusal::StoreError;
+use crate::protocol::request::{PendingWrite, Sum, WriteOutcome, WriteRequest};
+use crate::protocol::updates::Update;
+use crate::protocol::versions::{Entry, Value, just_above};
 use crate::store::rebalance::WriteTicket;
 use crate::store::replication::execution::{Appended, Execution};
 use crate::store::replication::key_writes::KeyWrites;
-use crate::store::request::{PendingWrite, Sum, WriteOutcome, WriteRequest};
 use crate::store::table::Usage;
-use crate::store::updates::Update;
-use crate::store::versions::{Entry, Value, just_above};
 
 impl Primary {
     /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.

@@ -12,11 +12,11 @@
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::store::features::Feature;
-use crate::store::placement::Key;
-use crate::store::request::{Condition, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
-use crate::store::updates::parse_number;
-use crate::store::versions::Entry;
+use crate::protocol::features::Feature;
+use crate::protocol::placement::Key;
+use crate::protocol::request::{Condition, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::protocol::updates::parse_number;
+use crate::protocol::versions::Entry;
 
 /// What the primary replicates for one key.
 pub(super) enum Selection {

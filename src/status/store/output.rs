@@ -1,0 +1,606 @@
+//! Formats the status of a store as a text table or as JSON.
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use super::{NodeStatus, StoreStatus, printable};
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::diststore::{NodeStats, Phase, ServerStats};
+use crate::rpc::stats::close_counts;
+use crate::status::table::{cell, list, percent, table};
+
+/// The columns of the table, with their alignments.
+const HEADS: [&str; 10] = [
+    "<LOCATION",
+    "<STATE",
+    "<PROGRAM",
+    ">PRIMARY",
+    ">KEYS",
+    ">BYTES",
+    ">RING",
+    ">OPEN",
+    ">CALLS",
+    "<TAGS",
+];
+
+impl StoreStatus {
+    /// Returns a table with one row per node. It is followed by the cluster's name and mode, any notes about
+    /// individual nodes, and the [verdict](StoreStatus::verdict) as the last line.
+    pub fn table(&self) -> String {
+        let out_of_service = self.out_of_service();
+        let has_row = |member: &Location| self.nodes.iter().any(|node| node.location == *member);
+        let down = self.down.iter().filter(|member| !has_row(member));
+        let down = down.map(|location| {
+            let is_out = out_of_service.contains_key(location.name());
+            let state = if is_out { "out of service" } else { "down" };
+            let mut cells = ["-"; 10].map(str::to_owned);
+            [cells[0], cells[1]] = [location.to_string(), state.to_owned()];
+            cells[9].clear();
+            cells
+        });
+        let table = table(HEADS, self.nodes.iter().map(NodeStatus::cells).chain(down));
+        let network = self.network.iter();
+        let network: String = network
+            .map(|network| format!("network {network}\n"))
+            .collect();
+        let mode = self.on_split().map(|mode| format!("on-split {mode}\n"));
+        let special: String = self.nodes.iter().map(NodeStatus::special).collect();
+        let faults = out_of_service.iter();
+        let faults: String = faults
+            .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
+            .collect();
+        table + &network + &mode.unwrap_or_default() + &special + &faults + &self.verdict() + "\n"
+    }
+
+    /// Returns the status as a JSON object. Placement ids are hexadecimal strings, because some JSON parsers lose
+    /// precision on 64-bit numbers.
+    pub fn json(&self) -> Value {
+        json!({
+            "network": self.network,
+            "on_split": self.on_split(),
+            "settled": self.is_settled(),
+            "verdict": self.verdict(),
+            "safe": self.is_safe(),
+            "safe_deaths": self.safe_deaths(),
+            "keys": self.keys(),
+            "keys_estimated": self.are_keys_estimated(),
+            "copies": self.copies(),
+            "expected_copies": self.expected_copies(),
+            "zones": self.zones_of_each(),
+            "keys_per_second": self.keys_per_second,
+            "down": self.down.iter().map(Location::name).collect::<Vec<_>>(),
+            "out_of_service": self.out_of_service(),
+            "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
+        })
+    }
+
+    /// Returns a one-line summary. It gives the number of replicas if the store is settled, and otherwise
+    /// describes the problem.
+    pub fn verdict(&self) -> String {
+        let without_reply = self.store_nodes().filter(|node| node.stats.is_none());
+        let (without_reply, all) = (without_reply.count(), self.nodes.len());
+        let mut outdated = self.stats().filter_map(|stats| stats.outdated.as_ref());
+        if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
+            return format!("outdated: {}", printable(reason));
+        }
+        if let Some(split) = self.split().or_else(|| self.split_elsewhere()) {
+            return split;
+        }
+        if without_reply > 0 {
+            let all = counted(all, "node");
+            return format!("degraded: no answer from {without_reply} of {all}");
+        }
+        let missing = self.missing();
+        if !missing.is_empty() {
+            let missing = Vec::from_iter(missing).join(", ");
+            return format!("waiting for members to restart from disk: start {missing}");
+        }
+        if let full @ [_, ..] = &self.full_disks()[..] {
+            return format!("disk full at {}: writes are refused", full.join(", "));
+        }
+        if let full @ [_, ..] = &self.full_memories()[..] {
+            return format!("memory full at {}: writes are refused", full.join(", "));
+        }
+        if let Some((node, fault)) = self
+            .nodes
+            .iter()
+            .find_map(|node| Some((node, node.fault()?)))
+        {
+            return format!(
+                "degraded: {} is faulty but cannot be spared: {fault}",
+                node.location
+            );
+        }
+        let stalling = Vec::from_iter(self.stalling());
+        if !stalling.is_empty() {
+            return format!("degraded: writes are waiting for {}", stalling.join(", "));
+        }
+        if !self.is_settled() {
+            let expected = self.expected_copies();
+            let copies = self.copies().min(expected);
+            let (rate, expected) = (
+                self.keys_per_second.unwrap_or(0.0),
+                counted(expected, "key"),
+            );
+            return format!("rebalancing: {copies} of {expected}, {rate:.0}/s");
+        }
+        let (copies, wanted) = (self.copies_of_each(), self.replicas());
+        let settled = match copies {
+            _ if copies == wanted => {
+                format!("settled, {}", counted(wanted, "copy")) + &self.spread()
+            }
+            1 => format!("settled, but 1 of {wanted} copies: a node failure would lose keys"),
+            _ => format!("settled, but {copies} of {wanted} copies") + &self.spread(),
+        };
+        match Vec::from_iter(self.out_of_service().into_keys()).as_slice() {
+            [] => settled,
+            members => format!("{settled}; out of service: {}", members.join(", ")),
+        }
+    }
+
+    /// Returns the part of the verdict that says how many zones the replicas span. It is empty if no node has
+    /// a zone.
+    fn spread(&self) -> String {
+        let without = self.without_zone();
+        match self.zones_of_each() {
+            Some(zones) => format!(" in {}", counted(zones, "zone")),
+            None if without == self.store_nodes().count() => String::new(),
+            None => format!("; no zone is set on {without} of the nodes"),
+        }
+    }
+
+    /// Describes the side of the node that was asked, if that node cannot reach some members.
+    fn split(&self) -> Option<String> {
+        let other_side = self.other_side();
+        let names: Vec<&str> = other_side.iter().map(String::as_str).collect();
+        let condition = match names.len() {
+            0 => return None,
+            1 => "it will not return with its data",
+            _ => "they will not return with their data",
+        };
+        let side = || self.this_side().filter_map(|node| node.stats.as_ref());
+        let longest = side().filter_map(|stats| stats.silent_for).max();
+        let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
+        let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
+        let serves =
+            |stats: &NodeStats| stats.serving == Some(true) && stats.is_stopped != Some(true);
+        let service = if !side().any(serves) {
+            "refuses reads and writes"
+        } else if side().any(|stats| stats.lacks_keys == Some(true)) {
+            "serves, but refuses keys that it may lack"
+        } else {
+            "serves reads and writes"
+        };
+        let (count, all) = (names.len(), names.len() + self.this_side().count());
+        Some(format!(
+            "split: {count} of {all} members out of reach since {since}; this side {service}; restart or \
+             reconnect {}, or use storestatus --declare-gone if {condition}",
+            list(&names)
+        ))
+    }
+
+    /// Names a node that cannot reach some members, for the case that the node that was asked reaches them all.
+    fn split_elsewhere(&self) -> Option<String> {
+        let silent = self.silent();
+        self.nodes.iter().find_map(|node| {
+            let at = &node.location;
+            // A node that has restarted without its data can wait for the previous process at its own address.
+            let is_missed = |member: &String| silent.contains(member) && member != at.name();
+            let missed = node.silent().into_iter().find(is_missed)?;
+            Some(format!(
+                "split: {at} cannot reach {missed}; run storestatus -h {at} for details"
+            ))
+        })
+    }
+}
+
+impl NodeStatus {
+    fn state(&self) -> &'static str {
+        let Some(stats) = &self.stats else {
+            return if self.is_legacy {
+                "legacy"
+            } else {
+                "no answer"
+            };
+        };
+        // A node that is joining a healthy cluster has no lease either, but it misses no member.
+        let is_joining = stats.serving != Some(true) && self.silent().is_empty();
+        match stats.phase {
+            _ if stats.missing.iter().flatten().count() > 0 => "waiting",
+            _ if stats.is_stopped == Some(true) && !is_joining => "no quorum",
+            _ if stats.serving != Some(true) => "joining",
+            Some(Phase::SETTLED) => "settled",
+            Some(Phase::SWITCHED) => "switched",
+            Some(Phase::SYNCED) => "synced",
+            Some(Phase::DRAINED) => "copying",
+            _ => "draining",
+        }
+    }
+
+    fn cells(&self) -> [String; 10] {
+        [
+            self.location.to_string(),
+            self.state().to_owned(),
+            cell(self.program()),
+            cell(self.stat(|stats| stats.primary_keys)),
+            cell(self.stat(|stats| stats.keys)),
+            cell(self.stat(|stats| stats.bytes)),
+            percent(self.share),
+            cell(self.server().and_then(|server| server.open)),
+            cell(self.server().and_then(|server| server.calls)),
+            self.tags.to_string(),
+        ]
+    }
+
+    fn json(&self) -> Value {
+        let placement_id = self.stat(|stats| stats.placement_id);
+        json!({
+            "location": self.location.name(),
+            "state": self.state(),
+            "program": self.program(),
+            "primary_keys": self.stat(|stats| stats.primary_keys),
+            "keys": self.stat(|stats| stats.keys),
+            "bytes": self.stat(|stats| stats.bytes),
+            "share": self.share,
+            "placement_id": placement_id.map(|id| format!("{id:016x}")),
+            "keys_received": self.stat(|stats| stats.keys_received),
+            "missing": self.names(|stats| &stats.missing),
+            "out_of_reach": self.silent(),
+            "full_disk": self.full_disk(),
+            "full_memory": self.full_memory(),
+            "fault": self.fault(),
+            "stalled_by": self.names(|stats| &stats.stalled_by),
+            "certificate_expires_at": self.stat(|stats| stats.certificate_expires_at),
+            "tls_warnings": self.tls_warnings(),
+            "cut_links": self.names(|stats| &stats.cut_links),
+            "superseded": self.stat(|stats| stats.superseded),
+            "server": self.server().map(server_json),
+            "tags": *self.tags,
+        })
+    }
+
+    fn stat(&self, field: impl Fn(&NodeStats) -> Option<i64>) -> Option<i64> {
+        self.stats.as_ref().and_then(field)
+    }
+
+    fn program(&self) -> Option<&str> {
+        self.stats.as_ref()?.program.as_deref()
+    }
+
+    fn tls_warnings(&self) -> &[String] {
+        let warnings = self
+            .stats
+            .as_ref()
+            .and_then(|stats| stats.tls_warnings.as_deref());
+        warnings.unwrap_or_default()
+    }
+
+    /// Returns notes about lack of room, TLS files, cut links, superseded values and closed connections, one per
+    /// line.
+    fn special(&self) -> String {
+        let here = &self.location;
+        let mut lines = String::new();
+        for why in self.full_disk().into_iter().chain(self.full_memory()) {
+            lines += &format!("{here}: {why}\n");
+        }
+        for warning in self.tls_warnings() {
+            lines += &format!("{here}: {warning}\n");
+        }
+        for peer in self.names(|stats| &stats.cut_links) {
+            lines +=
+                &format!("the link from {here} to {peer} is cut; other nodes relay the calls\n");
+        }
+        if let Some(count) = self
+            .stat(|stats| stats.superseded)
+            .filter(|count| *count > 0)
+        {
+            let lost = counted(count, "key");
+            lines += &format!(
+                "{here}: {lost} lost a value that was written during a network partition\n"
+            );
+        }
+        lines + &self.closed().unwrap_or_default()
+    }
+
+    fn server(&self) -> Option<&ServerStats> {
+        self.stats.as_ref()?.server.as_ref()
+    }
+
+    /// Returns a line that counts the connections that the node has closed, by reason. Returns `None` if it has
+    /// closed none.
+    fn closed(&self) -> Option<String> {
+        let counts = all_closed(self.server()?);
+        let counts = counts.filter(|(_, count)| *count > Some(0));
+        let words =
+            |(name, count): (&str, _)| format!("{} {}", cell(count), name.replace('_', " "));
+        let counts = counts.map(words).collect::<Vec<_>>().join(", ");
+        (!counts.is_empty()).then(|| format!("{} closed connections: {counts}\n", self.location))
+    }
+}
+
+/// Returns the name and value of each counter of closed or rejected connections.
+fn all_closed(server: &ServerStats) -> impl Iterator<Item = (&'static str, Option<i64>)> {
+    let failed = ("failed_accepts", server.failed_accepts);
+    close_counts(server).into_iter().chain([failed])
+}
+
+fn server_json(server: &ServerStats) -> Value {
+    let counts = [
+        ("open", server.open),
+        ("opened", server.opened),
+        ("calls", server.calls),
+        ("exceptions", server.exceptions),
+    ];
+    let all = counts.into_iter().chain(all_closed(server));
+    let known = all.filter_map(|(name, count)| Some((name.to_owned(), count?.into())));
+    known.collect::<Map<String, Value>>().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::Tags;
+
+    fn node(port: u16, phase: Phase, keys: i64) -> NodeStatus {
+        let stats = NodeStats {
+            keys: Some(keys),
+            primary_keys: Some(100),
+            side_keys: None,
+            replicas: Some(2),
+            phase: Some(phase),
+            serving: Some(true),
+            server: Some(ServerStats {
+                evicted: Some(3),
+                too_large: Some(1),
+                idle: Some(0),
+                ..ServerStats::default()
+            }),
+            ..NodeStats::default()
+        };
+        NodeStatus {
+            location: Location::new("10.0.0.1", port).unwrap(),
+            share: 0.5,
+            stats: Some(stats),
+            is_legacy: false,
+            tags: Tags::default(),
+        }
+    }
+
+    fn without_stats(port: u16, is_legacy: bool) -> NodeStatus {
+        NodeStatus {
+            stats: None,
+            is_legacy,
+            ..node(port, Phase::SETTLED, 0)
+        }
+    }
+
+    fn status(nodes: Vec<NodeStatus>) -> StoreStatus {
+        StoreStatus {
+            network: None,
+            nodes,
+            down: vec![Location::new("10.0.0.9", 9).unwrap()],
+            keys_per_second: Some(20.0),
+            asked_at: 1_709_210_096_000,
+        }
+    }
+
+    fn locations(ports: &[u16]) -> Vec<Location> {
+        let location = |port: &u16| Location::new("10.0.0.1", *port).unwrap();
+        ports.iter().map(location).collect()
+    }
+
+    /// Returns a node that cannot reach the members at the ports `silent`.
+    fn missing(port: u16, silent: &[u16]) -> NodeStatus {
+        let mut node = node(port, Phase::SETTLED, 100);
+        let silent = locations(silent).iter().map(Into::into).collect();
+        node.stats.as_mut().unwrap().silent = Some(silent);
+        node
+    }
+
+    #[test]
+    fn a_member_that_is_both_on_the_ring_and_out_of_reach_is_counted_once() {
+        let mut status = status(vec![missing(1, &[2]), missing(2, &[]), missing(3, &[])]);
+        status.down = locations(&[2]);
+        let verdict = status.verdict();
+        assert!(verdict.starts_with("split: 1 of 3 members"), "{verdict}");
+        let table = status.table();
+        let rows = table.lines().filter(|row| row.starts_with("10.0.0.1:2  "));
+        assert_eq!(rows.count(), 1, "{table}");
+    }
+
+    #[test]
+    fn when_both_sides_answer_the_verdict_describes_the_side_of_the_node_that_was_asked() {
+        let mut status = status(vec![
+            missing(1, &[2, 3]),
+            missing(2, &[1]),
+            missing(3, &[1]),
+        ]);
+        status.nodes[0].stats.as_mut().unwrap().is_stopped = Some(true);
+        for (down, count, service, keys) in [
+            (&[2, 3][..], "split: 2 of 3", "this side refuses", 100),
+            (&[1][..], "split: 1 of 3", "this side serves", 200),
+        ] {
+            status.down = locations(down);
+            let verdict = status.verdict();
+            assert!(verdict.starts_with(count), "{verdict}");
+            assert!(verdict.contains(service), "{verdict}");
+            assert_eq!(status.keys(), keys);
+        }
+    }
+
+    #[test]
+    fn a_split_that_only_another_node_sees_is_told_in_its_name() {
+        let status = status(vec![missing(1, &[1]), missing(2, &[1])]);
+        assert_eq!(
+            status.verdict(),
+            "split: 10.0.0.1:2 cannot reach 10.0.0.1:1; run storestatus -h 10.0.0.1:2 for details"
+        );
+        assert!(!status.is_safe());
+    }
+
+    #[test]
+    fn a_member_that_is_out_of_service_is_no_side_of_a_split() {
+        let mut status = status(vec![missing(1, &[3]), missing(2, &[])]);
+        status.down = locations(&[3]);
+        let fault = ("10.0.0.1:3".to_owned(), "it is slow".to_owned());
+        status.nodes[1].stats.as_mut().unwrap().out_of_service = Some([fault].into());
+        assert_eq!(
+            status.verdict(),
+            "degraded: writes are waiting for 10.0.0.1:3"
+        );
+        assert!(status.silent().is_empty() && !status.is_safe());
+    }
+
+    #[test]
+    fn the_store_has_at_least_the_keys_that_one_node_holds() {
+        let status = status(vec![node(1, Phase::DRAINED, 300)]);
+        assert_eq!(status.keys(), 300);
+    }
+
+    #[test]
+    fn the_verdict_says_how_many_copies_there_are_or_how_far_the_rebalance_is() {
+        const SETTLED: Phase = Phase::SETTLED;
+        const DRAINED: Phase = Phase::DRAINED;
+        let settled = status(vec![node(1, SETTLED, 200), node(2, SETTLED, 200)]);
+        assert_eq!(settled.verdict(), "settled, 2 copies");
+        assert!(settled.is_safe());
+        let copying = status(vec![node(1, SETTLED, 200), node(2, DRAINED, 50)]);
+        assert_eq!(copying.verdict(), "rebalancing: 250 of 400 keys, 20/s");
+        let with_legacy = status(vec![node(1, SETTLED, 100), without_stats(2, true)]);
+        let alone = "settled, but 1 of 2 copies: a node failure would lose keys";
+        assert_eq!(with_legacy.verdict(), alone);
+        assert!(with_legacy.is_settled() && !with_legacy.is_safe());
+        let degraded = status(vec![node(1, SETTLED, 200), without_stats(2, false)]);
+        assert_eq!(degraded.verdict(), "degraded: no answer from 1 of 2 nodes");
+        assert!(!degraded.is_settled());
+    }
+
+    #[test]
+    fn the_number_of_keys_is_exact_or_marked_as_an_estimate() {
+        let of =
+            |nodes, phase, keys| status((1..=nodes).map(|port| node(port, phase, keys)).collect());
+        let full = of(2, Phase::SETTLED, 60_001);
+        assert_eq!((full.keys(), full.are_keys_estimated()), (60_001, false));
+        assert!(!of(3, Phase::SETTLED, 200).are_keys_estimated());
+        assert!(of(3, Phase::DRAINED, 200).are_keys_estimated());
+        assert_eq!(of(3, Phase::SETTLED, 60_001).json()["keys_estimated"], true);
+    }
+
+    #[test]
+    fn a_split_and_a_cut_link_are_told() {
+        let mut nodes = vec![node(1, Phase::SETTLED, 200), node(2, Phase::SETTLED, 200)];
+        let stats = nodes[0].stats.as_mut().unwrap();
+        let other = |port| Some(vec![(&Location::new("10.0.0.1", port).unwrap()).into()]);
+        stats.silent = other(3);
+        stats.silent_for = Some(61_000);
+        stats.cut_links = other(2);
+        stats.superseded = Some(7);
+        let mut status = status(nodes);
+        status.down = locations(&[3]);
+        let split = |service| {
+            format!(
+                "split: 1 of 3 members out of reach since 2024-02-29T12:33:55Z; this side {service}; restart \
+                 or reconnect 10.0.0.1:3, or use storestatus --declare-gone if it will not return with its data"
+            )
+        };
+        assert_eq!(status.verdict(), split("serves reads and writes"));
+        assert!(!status.is_safe());
+        let table = status.table();
+        assert!(
+            table.contains("the link from 10.0.0.1:1 to 10.0.0.1:2 is cut"),
+            "{table}"
+        );
+        assert!(table.contains("10.0.0.1:1: 7 keys lost a value"), "{table}");
+        for node in &mut status.nodes {
+            node.stats.as_mut().unwrap().is_stopped = Some(true);
+        }
+        assert_eq!(status.verdict(), split("refuses reads and writes"));
+        assert_eq!(status.json()["nodes"][0]["state"], "no quorum");
+    }
+
+    #[test]
+    fn a_faulty_member_is_named_and_a_store_that_cannot_write_is_not_settled() {
+        let mut status = status(vec![
+            node(1, Phase::SETTLED, 200),
+            node(2, Phase::SETTLED, 200),
+        ]);
+        let fault = (
+            "10.0.0.9:9".to_owned(),
+            "it accepts no connections".to_owned(),
+        );
+        status.nodes[0].stats.as_mut().unwrap().out_of_service = Some([fault].into());
+        assert_eq!(
+            status.verdict(),
+            "settled, 2 copies; out of service: 10.0.0.9:9"
+        );
+        assert!(
+            status
+                .table()
+                .contains("10.0.0.9:9 is out of service: it accepts no connections\n")
+        );
+
+        let second = (&status.nodes[1].location).into();
+        status.nodes[0].stats.as_mut().unwrap().stalled_by = Some(vec![second]);
+        assert_eq!(
+            status.verdict(),
+            "degraded: writes are waiting for 10.0.0.1:2"
+        );
+        assert!(!status.is_settled());
+
+        status.nodes[0].stats.as_mut().unwrap().stalled_by = None;
+        status.nodes[1].stats.as_mut().unwrap().fault = Some("it is slow".into());
+        assert_eq!(
+            status.verdict(),
+            "degraded: 10.0.0.1:2 is faulty but cannot be spared: it is slow"
+        );
+        assert!(!status.is_settled());
+    }
+
+    #[test]
+    fn the_table_has_the_states_and_the_closed_connections() {
+        let nodes = vec![
+            node(1, Phase::DRAINED, 50),
+            without_stats(2, true),
+            without_stats(3, false),
+        ];
+        let table = status(nodes).table();
+        let lines: Vec<&str> = table.lines().collect();
+        assert_eq!(lines.len(), 8, "{table}");
+        let states = ["copying", "legacy", "no answer", "down"];
+        for (line, state) in lines[1..].iter().zip(states) {
+            assert!(line.contains(state), "{table}");
+        }
+        assert!(lines[3].ends_with("  -"), "nothing is known of it: {table}");
+        let closed = "10.0.0.1:1 closed connections: 3 evicted, 1 too large";
+        assert_eq!(lines[5..7], ["on-split continue", closed]);
+    }
+
+    #[test]
+    fn the_table_and_the_json_show_the_partition_mode() {
+        assert!(status(vec![without_stats(1, false)]).json()["on_split"].is_null());
+        let mut status = status(vec![node(1, Phase::SETTLED, 200)]);
+        status.network = Some("store/id".into());
+        status.nodes[0].stats.as_mut().unwrap().stops_on_split = Some(true);
+        assert_eq!(status.json()["on_split"], "stop");
+        assert!(
+            status
+                .table()
+                .contains("\nnetwork store/id\non-split stop\n")
+        );
+    }
+
+    #[test]
+    fn the_json_has_null_for_what_is_unknown() {
+        let json = status(vec![node(1, Phase::SETTLED, 200), without_stats(2, false)]).json();
+        let (known, unknown) = (&json["nodes"][0], &json["nodes"][1]);
+        assert_eq!(
+            (&known["primary_keys"], &known["keys"]),
+            (&json!(100), &json!(200))
+        );
+        assert_eq!(known["server"]["too_large"], 1);
+        assert_eq!(unknown["state"], "no answer");
+        assert!(unknown["keys"].is_null() && unknown["server"].is_null());
+        assert_eq!(json["keys_per_second"], 20.0);
+    }
+}

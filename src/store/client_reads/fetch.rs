@@ -1,0 +1,248 @@
+//! `Fetcher`: answers a client's read of one key or several keys.
+//!
+//! [`Fetcher::fetch_until`] and [`Fetcher::fetch_many`] handle every case, and block until they have an answer.
+//! The other methods are shortcuts for the common cases. The caller gets the key's route from
+//! [`Fetcher::direct_route`], and then either reads the local table or forwards the read to another replica.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use log::debug;
+
+use crate::base::refusal::StoreError;
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::types::call_deadline;
+use crate::protocol::versions::{Entry, Value};
+use crate::store::cluster::view::View;
+use crate::store::partitions::guard::PartitionGuard;
+use crate::store::rebalance::ReadRoute;
+use crate::store::replica_reads::{Lookup, cut_to_reply};
+use crate::store::storage::Storage;
+use crate::store::writing::expiry::Expiry;
+use crate::sys::{Instant, thread};
+
+/// Answers the reads of this node's clients. Shared between threads.
+pub(crate) struct Fetcher {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    guard: Arc<PartitionGuard>,
+    lookup: Arc<Lookup>,
+    expiry: Arc<Expiry>,
+}
+
+impl Fetcher {
+    pub fn new(
+        view: &Arc<View>,
+        storage: &Arc<Storage>,
+        guard: &Arc<PartitionGuard>,
+        lookup: &Arc<Lookup>,
+        expiry: &Arc<Expiry>,
+    ) -> Arc<Fetcher> {
+        Arc::new(Fetcher {
+            view: view.clone(),
+            storage: storage.clone(),
+            guard: guard.clone(),
+            lookup: lookup.clone(),
+            expiry: expiry.clone(),
+        })
+    }
+
+    /// Returns the latest committed entry of `key`. Blocks until the deadline at most.
+    ///
+    /// # Errors
+    /// Fails if this node may not serve clients, if no replica answers in time, if an expired value cannot be
+    /// deleted in time, or if the key is not found and may exist on the other side of a network partition.
+    pub fn fetch_until(&self, key: &[u8], deadline: Instant) -> Result<Option<Entry>, StoreError> {
+        let entries = self.read_for_client(&[Key::new(key)], deadline)?;
+        let entry = entries.into_iter().next().flatten();
+        log_found(key, entry.as_ref());
+        Ok(entry)
+    }
+
+    /// Works like [`fetch_until`](Fetcher::fetch_until), but does not count as a call, because an idle watcher
+    /// does not keep the node busy.
+    pub fn fetch_for_watcher(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+        let entries = self.read_unexpired(&[Key::new(key)], call_deadline())?;
+        Ok(entries.into_iter().next().flatten())
+    }
+
+    /// Returns the route for a direct read of `key`. If the route is `Unavailable`, the caller must use
+    /// [`fetch_until`](Fetcher::fetch_until) instead.
+    pub fn direct_route(&self, key: Key<'_>) -> ReadRoute {
+        // Only `fetch_until` can consult legacy nodes, or tell the client why a call is refused.
+        if self.view.node.has_legacy() || self.guard.admit_call().is_err() {
+            return ReadRoute::Unavailable;
+        }
+        self.view.read_route(key)
+    }
+
+    /// Returns the entry of `key` from the local table if it is committed, it has no expiry time, and this node
+    /// still answers for the key. Returns None otherwise, and the caller must then use
+    /// [`fetch_until`](Fetcher::fetch_until). Never blocks.
+    pub fn lasting_entry(&self, key: Key<'_>) -> Option<Entry> {
+        // Only the full read notices if a member brings the key back during the lookup.
+        if self.view.routing().is_in_gap(key, None) {
+            return None;
+        }
+        let held = self.storage.table.look_up(key)?;
+        // A pending write must be waited for, and an expired value must be deleted. Both would block.
+        if !held.is_finished || held.entry.expires_at().is_some() {
+            return None;
+        }
+        // The caller checked the route before this read. The thread may have been paused since then, and if
+        // the node has been replaced in the meantime, its entry may be stale.
+        if self.view.read_route(key) != ReadRoute::Local {
+            return None;
+        }
+        log_found(key.bytes, Some(&held.entry));
+        Some(held.entry)
+    }
+
+    /// Like [`lasting_entry`](Fetcher::lasting_entry), but for a caller that wants only the value. It therefore
+    /// also answers for a value that expires later, and for a missing key.
+    pub fn value_at_hand(&self, key: Key<'_>) -> Option<Option<Value>> {
+        if self.view.routing().is_in_gap(key, None) {
+            return None;
+        }
+        let entry = match self.storage.table.look_up(key) {
+            Some(held) if !held.is_finished => return None,
+            held => held.map(|held| held.entry),
+        };
+        // The route is checked last, for the same reason as in `lasting_entry`.
+        let still_answers = || self.view.read_route(key) == ReadRoute::Local;
+        if !self.is_final_answer(key, entry.as_ref()) || !still_answers() {
+            return None;
+        }
+        log_found(key.bytes, entry.as_ref());
+        Some(entry.and_then(|entry| entry.value))
+    }
+
+    /// Forwards a read to another replica. `route` consists of the id of the read placement and the replica.
+    /// `on_done` gets the result and may be called on any thread. Blocks for at most one call.
+    pub fn start_fetch(
+        self: &Arc<Self>,
+        key: &[u8],
+        route: (u64, NodeId),
+        on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
+    ) {
+        let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());
+        let returns = self.view.routing().returns();
+        self.lookup.start_read(key, route, move |answer| {
+            if let Some(entry) = answer
+                && fetcher.is_final_answer(Key::new(&owned_key), entry.as_ref())
+                && fetcher.view.routing().returns() == returns
+            {
+                log_found(&owned_key, entry.as_ref());
+                on_done(Ok(entry.map(|entry| fetcher.with_expiry_date(entry))));
+                return;
+            }
+            // The full read can block, and this callback must not, so the read moves to a thread of its own. If
+            // no thread can be started, `on_done` is dropped, which closes the client's connection.
+            let thread = thread::Builder::new().name("reader".into());
+            let _ = thread.spawn(move || on_done(fetcher.fetch_until(&owned_key, deadline)));
+        });
+    }
+
+    /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
+    /// has expired, or if absent members may hold the key's real entry.
+    fn is_final_answer(&self, key: Key<'_>, entry: Option<&Entry>) -> bool {
+        let has_expired = entry.is_some_and(|entry| entry.has_expired(self.view.node.time()));
+        !has_expired && self.guard.hidden.check_entry(key, entry).is_ok()
+    }
+
+    /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.
+    /// The first key is always answered.
+    ///
+    /// # Errors
+    /// Fails if any of the keys cannot be read, for the same reasons as [`fetch_until`](Fetcher::fetch_until).
+    pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
+        let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
+        self.guard.admit_call()?;
+        let (deadline, returns) = (call_deadline(), self.view.routing().returns());
+        let first = self.lookup.read_first(&keys, deadline)?;
+        let mut entries = self.without_expired(&keys[..first.len()], first, returns, deadline)?;
+        cut_to_reply(&mut entries);
+        Ok(entries)
+    }
+
+    /// Returns the latest committed entries of these keys, after their expired values have been deleted.
+    pub fn read_for_client(
+        &self,
+        keys: &[Key<'_>],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
+        self.guard.admit_call()?;
+        self.read_unexpired(keys, deadline)
+    }
+
+    /// Works like [`read_for_client`](Fetcher::read_for_client) for a call that has already been admitted.
+    fn read_unexpired(
+        &self,
+        keys: &[Key<'_>],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
+        let returns = self.view.routing().returns();
+        let entries = self.lookup.read_latest(keys, deadline, true)?;
+        self.without_expired(keys, entries, returns, deadline)
+    }
+
+    /// Turns the `entries` that have been read for `keys` into the entries that a client may see. `returns` is
+    /// the routing's count of returns from before that read.
+    fn without_expired(
+        &self,
+        keys: &[Key<'_>],
+        mut entries: Vec<Option<Entry>>,
+        mut returns: u64,
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
+        // An expired value is deleted instead of just being hidden. Otherwise a node with a slower clock could
+        // return the value after this node has reported it as missing.
+        //
+        // The primary's clock decides, and the primary may keep the value. Each version is therefore submitted
+        // only once. The set includes the version, because another expired value may replace the first.
+        let mut submitted = BTreeSet::new();
+        loop {
+            let now = self.view.node.time();
+            let mut expired = Vec::new();
+            for (key, entry) in keys.iter().zip(&entries) {
+                let Some(entry) = entry else {
+                    continue;
+                };
+                if entry.has_expired(now) && submitted.insert((*key, entry.version)) {
+                    expired.push(key.bytes);
+                }
+            }
+            // If absent members may hold a key's real entry, it is read again once they have returned.
+            let mut found = keys.iter().zip(&entries);
+            let hidden = &self.guard.hidden;
+            if let Some((key, entry)) =
+                found.find(|(key, entry)| hidden.check_entry(**key, entry.as_ref()).is_err())
+            {
+                hidden.wait_for_entry(*key, entry.as_ref(), deadline)?;
+            } else if expired.is_empty() && self.view.routing().returns() == returns {
+                break;
+            }
+            self.expiry.expire(expired.into_iter(), deadline)?;
+            returns = self.view.routing().returns();
+            entries = self.lookup.read_latest(keys, deadline, true)?;
+        }
+        let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));
+        Ok(entries.into_iter().map(for_client).collect())
+    }
+
+    /// Converts the expiry time of an entry from cluster time to the wall-clock date that a client expects.
+    fn with_expiry_date(&self, mut entry: Entry) -> Entry {
+        let date = entry.expires_at().map(|time| self.view.node.date_of(time));
+        if date != entry.expires_at() {
+            entry.value = entry.value.map(|value| value.until(date));
+        }
+        entry
+    }
+}
+
+/// Logs `found KEY`, as the original program of 2009 does, if the key has a value.
+fn log_found(key: &[u8], entry: Option<&Entry>) {
+    if entry.is_some_and(|entry| !entry.is_tombstone()) {
+        debug!("found {}", Key::new(key));
+    }
+}

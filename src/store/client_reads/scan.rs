@@ -1,0 +1,219 @@
+//! `Scanner`: returns this node's share of a listing or a dump, page by page.
+//!
+//! A node's share consists of the keys for which it is the primary. `network_scan` combines the shares in
+//! the order of their points, and `sorted_scan` combines them in the order of their keys.
+
+use std::sync::Arc;
+
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::diststore::{KeyRange, ListedKey, ScannedKeys, SortedKeys};
+use crate::protocol::placement::Key;
+use crate::protocol::types::call_deadline;
+use crate::protocol::versions::Entry;
+use crate::protocol::wire::refused;
+use crate::store::cluster::throttle::Throttle;
+use crate::store::cluster::view::View;
+use crate::store::partitions::guard::PartitionGuard;
+use crate::store::rebalance::Routing;
+use crate::store::replica_reads::Lookup;
+use crate::store::storage::Storage;
+use crate::store::table::{Cursor, PAGE, Row, SMALL_PAGE, STRIPES, Span};
+use crate::store::writing::expiry::Expiry;
+use crate::sys::Instant;
+
+/// The number of bytes that a listed key takes in a page in addition to the key and the value.
+pub(crate) const OVERHEAD: usize = 40;
+
+/// Answers `scan` and `scan_sorted` calls. Shared between threads.
+pub(crate) struct Scanner {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    throttle: Arc<Throttle>,
+    guard: Arc<PartitionGuard>,
+    lookup: Arc<Lookup>,
+    expiry: Arc<Expiry>,
+}
+
+impl Scanner {
+    pub fn new(
+        view: &Arc<View>,
+        storage: &Arc<Storage>,
+        throttle: &Arc<Throttle>,
+        guard: &Arc<PartitionGuard>,
+        lookup: &Arc<Lookup>,
+        expiry: &Arc<Expiry>,
+    ) -> Scanner {
+        Scanner {
+            view: view.clone(),
+            storage: storage.clone(),
+            throttle: throttle.clone(),
+            guard: guard.clone(),
+            lookup: lookup.clone(),
+            expiry: expiry.clone(),
+        }
+    }
+
+    /// Returns a page of the keys in `range` for which this node is the primary in the given placement. The page
+    /// starts at `cursor`, and includes the values if `with_values` is true.
+    ///
+    /// # Errors
+    /// Fails if this node is not settled in that placement, if some of the keys have pending writes, if expired
+    /// values cannot be deleted in time, or if keys may be on the other side of a network partition.
+    pub fn scan(
+        &self,
+        placement_id: u64,
+        cursor: &Cursor,
+        range: &KeyRange,
+        with_values: bool,
+    ) -> thrift::Result<ScannedKeys> {
+        let routing = self.settled_in(placement_id)?;
+        let is_busy = self.throttle.is_busy(Instant::now());
+        // While clients keep this node busy, a call scans only one stripe. That takes about a millisecond if the
+        // table has a million keys.
+        let end = if is_busy { cursor.stripe + 1 } else { STRIPES };
+        let span = span_of(range);
+        let select = |row: &Row<'_>| {
+            // A pending deletion may still be rolled back. It is selected so that the scan notices it below,
+            // instead of omitting a key that keeps its value.
+            if !row.may_have_value() || !span.contains(row.key().bytes) {
+                return None;
+            }
+            size_if_primary(&routing, row, with_values)
+        };
+        let table = &self.storage.table;
+        let mut page = table.page_by(cursor, PAGE, end, |_| true, select);
+        self.drop_expired(&mut page.entries, &mut page.unfinished)?;
+        self.check_page(placement_id, &page.unfinished)?;
+        let listed = self.listed(page.entries, with_values);
+        let next_page = page.next.as_ref().map(Into::into);
+        Ok(ScannedKeys::new(listed, next_page, is_busy))
+    }
+
+    /// Works like [`scan`](Scanner::scan), but returns the first keys of `range` in byte order, at most `limit`
+    /// of them.
+    ///
+    /// # Errors
+    /// Fails in the same cases as `scan`, and if `limit` is not positive.
+    pub fn scan_sorted(
+        &self,
+        placement_id: u64,
+        range: &KeyRange,
+        limit: i32,
+        with_values: bool,
+    ) -> thrift::Result<SortedKeys> {
+        let Ok(max_keys @ 1..) = usize::try_from(limit) else {
+            let reason = format!("the page limit is {limit}; it must be at least 1");
+            return Err(RefusalKind::Invalid.because(reason).into());
+        };
+        let routing = self.settled_in(placement_id)?;
+        let is_busy = self.throttle.is_busy(Instant::now());
+        let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
+        let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
+        let table = &self.storage.table;
+        let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
+        self.drop_expired(&mut page.entries, &mut page.unfinished)?;
+        self.check_page(placement_id, &page.unfinished)?;
+        let listed = self.listed(page.entries, with_values);
+        Ok(SortedKeys::new(listed, page.next, is_busy))
+    }
+
+    /// Deletes the expired values among the `entries` of a page, as a fetch would, and removes them from the page.
+    /// `unfinished` lists the page's pending writes.
+    fn drop_expired(
+        &self,
+        entries: &mut Vec<(Vec<u8>, Entry)>,
+        unfinished: &mut Vec<(Vec<u8>, i64)>,
+    ) -> Result<(), StoreError> {
+        let now = self.view.node.time();
+        let expired = entries.iter().filter(|(_, entry)| entry.has_expired(now));
+        let expired = expired.map(|(key, _)| key.as_slice());
+        self.expiry.expire(expired, call_deadline())?;
+        entries.retain_mut(|(key, entry)| {
+            if !entry.has_expired(now) {
+                return true;
+            }
+            // The key may have been renewed just in time, and must then be listed.
+            let Some(held) = self.storage.table.look_up(Key::new(key)) else {
+                return false;
+            };
+            if !held.is_finished {
+                unfinished.push((key.clone(), held.entry.version));
+            }
+            *entry = held.entry;
+            !entry.is_tombstone()
+        });
+        Ok(())
+    }
+
+    /// Checks that a page that has just been read may be sent. `unfinished` lists its pending writes.
+    fn check_page(&self, placement_id: u64, unfinished: &[(Vec<u8>, i64)]) -> thrift::Result<()> {
+        // A node drops keys only after its placement has changed. If it is still settled in the same placement,
+        // no key can have been dropped while the page was read.
+        self.settled_in(placement_id)?;
+        if !unfinished.is_empty() {
+            // Whether these keys have a value is known only when their writes have ended. This node waits for
+            // the writes before it refuses, so that the caller's next attempt can succeed.
+            self.lookup.are_committed(unfinished);
+            return Err(refused("some of the keys have pending writes; try again"));
+        }
+        Ok(())
+    }
+
+    fn listed(&self, entries: Vec<(Vec<u8>, Entry)>, with_values: bool) -> Vec<ListedKey> {
+        let listed = entries.into_iter().map(|(key, entry)| ListedKey {
+            key,
+            bytes: entry.value_len() as i64,
+            version: entry.version,
+            expires_at: entry.expires_at().map(|time| self.view.node.date_of(time)),
+            value: match entry.value {
+                Some(value) if with_values => Some(value.to_vec()),
+                _ => None,
+            },
+        });
+        listed.collect()
+    }
+
+    /// Checks that this node may answer a scan in the given placement, and returns the routing snapshot.
+    ///
+    /// # Errors
+    /// Fails if this node is not settled in that placement, or if keys may be on the other side of a network
+    /// partition.
+    fn settled_in(&self, placement_id: u64) -> thrift::Result<Arc<Routing>> {
+        let routing = self.view.routing().clone();
+        // During a rebalance, a new primary may not have copied its keys yet, and the scan would miss them.
+        let is_settled = routing.is_settled() && routing.is_serving();
+        let is_same = routing.current().id() == placement_id;
+        if !is_settled || !is_same || !self.view.is_current(&routing) {
+            return Err(refused(
+                "this node cannot be scanned, because it is rebalancing, is not serving, or knows different \
+                 members than the caller; try again when the cluster has settled",
+            ));
+        }
+        // A listing that omits a key reports that key as missing, so it needs the same check as a read. The error
+        // is sent as an application exception, at which callers give up. They would keep retrying a `Refused`.
+        self.guard.hidden.check_all_keys().map_err(String::from)?;
+        Ok(routing)
+    }
+}
+
+/// Returns the number of bytes that a listed key takes in a page.
+pub(crate) fn size(listed: &ListedKey) -> usize {
+    listed.key.len() + listed.value.as_ref().map_or(0, Vec::len) + OVERHEAD
+}
+
+fn span_of(range: &KeyRange) -> Span<'_> {
+    Span {
+        prefix: range.prefix.as_deref().unwrap_or_default(),
+        first: range.first.as_deref().unwrap_or_default(),
+        limit: range.limit.as_deref(),
+    }
+}
+
+/// Returns the size of a row in a page, or `None` if this node is not the primary of its key.
+fn size_if_primary(routing: &Routing, row: &Row<'_>, with_values: bool) -> Option<usize> {
+    if !routing.current().is_primary(routing.me(), row.key()) {
+        return None;
+    }
+    let value_len = if with_values { row.value_len() } else { 0 };
+    Some(row.key().bytes.len() + value_len + OVERHEAD)
+}

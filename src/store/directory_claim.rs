@@ -1,0 +1,290 @@
+//! `Claim`: decides whether a process may act as the node whose data directory it has opened.
+//!
+//! A data directory holds a cluster id and a node id, and a copy of the directory holds the same ids. Two
+//! rules keep such a copy from doing harm:
+//!
+//! 1. **A node runs only once.** Before it joins, a process asks the running members for their node ids,
+//!    and refuses to start if one of them has its id. Two processes that miss each other, because they start
+//!    together or on both sides of a network partition, meet later as members. The younger one then leaves.
+//! 2. **A copy joins only a cluster that the operator names.** A copy that has not simply taken the place of
+//!    its original may be a node that is moving, or a backup that somebody wants to inspect. Only the operator
+//!    knows which. The copy therefore does not look for the members that it remembers, and needs `-h`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::cluster::peers::Peers;
+use super::cluster::view::View;
+use super::durable::directory::Directory;
+use super::durable::provenance::Origin;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
+use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
+use crate::locator::TLocatorSyncClient;
+use crate::membership::Gossip;
+use crate::node::Node;
+use crate::protocol::placement::NodeId;
+use crate::rpc::dialer::Timeouts;
+use crate::sys::Instant;
+
+/// The timeouts for asking a node before the join. They are short, because a member that is down delays the
+/// start by this long.
+const TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
+
+/// The number of nodes that are asked in parallel.
+const PARALLEL: usize = 32;
+
+/// The pause between two looks for members whose node id is not known yet.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The claim of this process to be the node of its data directory.
+pub(crate) struct Claim {
+    /// The node id.
+    id: u64,
+    began: Instant,
+    /// The name of the directory's cluster. It is empty if the directory is new.
+    network: String,
+    path: PathBuf,
+    origin: Origin,
+    /// The address at which the directory was last used, if it records one.
+    former_address: Option<Location>,
+    /// The members of the placement that the directory has saved.
+    former_members: BTreeSet<Location>,
+}
+
+/// What a running node said when it was asked before the join.
+struct Answer {
+    /// The address that was called.
+    address: Location,
+    gossip: Gossip,
+    stats: Option<NodeStats>,
+}
+
+impl Claim {
+    /// Claims `directory` for `node`, which saves its identity there with its next state. A directory that
+    /// has no node id yet gets `new_id`.
+    pub fn new(directory: &mut Directory, node: &Node, new_id: impl FnOnce() -> u64) -> Claim {
+        let state = directory.state();
+        let saved = state.map(|state| &state.saved);
+        let placement = saved.and_then(|saved| saved.placement.as_ref());
+        let members = placement.iter().flat_map(|placement| placement.members());
+        let former_address = match directory.identity() {
+            Some(identity) => Some(&identity.address),
+            None => saved.and_then(|saved| Some(&saved.processes.last()?.location)),
+        };
+        let claim = Claim {
+            id: directory.identity().map_or_else(new_id, |it| it.node),
+            began: Instant::now(),
+            network: state.map(|it| it.network.clone()).unwrap_or_default(),
+            path: directory.path().to_owned(),
+            origin: directory.origin(),
+            former_address: former_address.cloned(),
+            former_members: members.map(|member| member.location.clone()).collect(),
+        };
+        directory.set_identity(claim.id, node.location().clone());
+        claim
+    }
+
+    /// Returns the node id, as the reply to `stats` has it.
+    pub fn id(&self) -> i64 {
+        self.id as i64
+    }
+
+    /// Returns the age of the claim in milliseconds.
+    pub fn age(&self) -> i64 {
+        self.began.elapsed().as_millis() as i64
+    }
+
+    /// Checks that `node` may return to the cluster of its directory, and returns the former members that it
+    /// should look for in addition to `peers`. `is_forced` is true with `--force-bootstrap`. The node must not
+    /// be serving calls yet. Blocks for two rounds of calls, and while names are resolved.
+    ///
+    /// # Errors
+    /// Returns [`Error::Data`] if a peer belongs to a different cluster, and [`Error::Usage`] if the node would
+    /// break one of the two rules.
+    pub fn check(
+        &self,
+        node: &Node,
+        peers: &[Location],
+        is_forced: bool,
+    ) -> Result<BTreeSet<Location>, Error> {
+        let (named, _) = node.resolve_peers(peers);
+        let mut remembered = BTreeSet::new();
+        if self.origin != Origin::OtherCluster {
+            remembered.extend(
+                self.former_members
+                    .iter()
+                    .chain(&self.former_address)
+                    .cloned(),
+            );
+        }
+        let addresses = remembered.iter().chain(&named).cloned().collect();
+        let mut answers = survey(node, &self.network, &addresses);
+        for answer in answers.iter().filter(|it| named.contains(&it.address)) {
+            self.check_cluster(answer)?;
+        }
+        answers.retain(|answer| *answer.gossip.network == self.network);
+        let is_twin = |answer: &&Answer| answer.stats.as_ref().is_some_and(|it| self.is_in(it));
+        if let Some(twin) = answers.iter().find(is_twin) {
+            return Err(self.already_runs_at(&twin.gossip.sender));
+        }
+        if self.origin == Origin::OtherCluster {
+            return Ok(BTreeSet::new());
+        }
+        if !self.is_displaced_copy(node.location(), &answers) {
+            return Ok(self.former_members.clone());
+        }
+        let former: Vec<&Answer> = answers
+            .iter()
+            .filter(|answer| remembered.contains(&answer.address))
+            .collect();
+        if let Some(running) = former.first() {
+            // It is not enough that some peer is named. Copies of several nodes that name only each other
+            // would otherwise form a second cluster with the same id, which merges with the real one as soon
+            // as they have any contact.
+            let advertised = answers.iter().filter(|it| named.contains(&it.address));
+            let advertised = advertised.map(|answer| &answer.gossip.sender);
+            let named: BTreeSet<&Location> = named.iter().chain(advertised).collect();
+            let mut members = former.iter().flat_map(|answer| &answer.gossip.members);
+            if !members.any(|member| named.contains(&member.location)) {
+                return Err(self.needs_decision(running.gossip.sender.name()));
+            }
+        } else {
+            let has_peers = peers.iter().any(|peer| peer != node.location());
+            let was_alone = remembered.len() < 2;
+            if !has_peers && !was_alone && !is_forced {
+                return Err(self.needs_decision("MEMBER"));
+            }
+        }
+        Ok(BTreeSet::new())
+    }
+
+    /// Checks that a peer does not belong to another cluster. Joining that cluster would remove the
+    /// directory's keys, because that cluster does not have them.
+    fn check_cluster(&self, answer: &Answer) -> Result<(), Error> {
+        let (own, peer, found) = (&self.network, &answer.address, &*answer.gossip.network);
+        // The slash introduces the cluster's id. A name without an id does not identify a cluster.
+        if found.contains('/') && found != own {
+            return Err(Error::Data(format!(
+                "the data directory {} belongs to the cluster {own}, but the peer {peer} is in the \
+                 cluster {found}; use another peer or another data directory",
+                self.path.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns true if the directory is a copy that has not simply taken the place of its original. `own` is
+    /// the address of this process, and `answers` are from the running members.
+    fn is_displaced_copy(&self, own: &Location, answers: &[Answer]) -> bool {
+        match (self.origin, &self.former_address) {
+            (Origin::Original | Origin::OtherCluster, _) => false,
+            (Origin::CopyBesideOriginal, _) => true,
+            (Origin::Copy, Some(former)) => former != own,
+            // Earlier releases do not record the address of a node that has left. If the cluster knows a node
+            // that is neither this one nor a remembered member, that node may be the original.
+            (Origin::Copy, None) => {
+                let mut known = answers.iter().flat_map(|answer| &answer.gossip.members);
+                known.any(|it| it.location != *own && !self.former_members.contains(&it.location))
+            }
+        }
+    }
+
+    /// Asks each new member for its node id until the store stops. Makes this node leave if an older process
+    /// has the same id.
+    pub fn watch_members(&self, view: &View, peers: &Peers) {
+        let mut asked: BTreeSet<NodeId> = BTreeSet::new();
+        while !view.is_stopped() {
+            let mut members: Vec<NodeId> =
+                view.node.snapshot().live.iter().map(Into::into).collect();
+            asked.retain(|member| members.contains(member));
+            members.retain(|member| {
+                let is_other = member.location != *view.node.location();
+                is_other && !asked.contains(member) && !view.node.is_doubted(&member.location)
+            });
+            // This age is taken before the calls, so each of two processes overestimates how much older the
+            // other one is. However close their ages are, they cannot both stay.
+            let age = self.age();
+            let answers = parallel_map(&members, PARALLEL, |member| {
+                let stats = peers.ask(&member.location, |peer| peer.stats(false));
+                Some((member.clone(), stats.ok()?))
+            });
+            for (member, stats) in answers.into_iter().flatten() {
+                if self.is_in(&stats) && stats.node_age >= Some(age) {
+                    return view.leave_because(self.already_runs_at(&member.location));
+                }
+                asked.insert(member);
+            }
+            view.rest(WATCH_INTERVAL);
+        }
+    }
+
+    /// Returns true if `stats` come from a process that claims to be the same node.
+    fn is_in(&self, stats: &NodeStats) -> bool {
+        stats.node_id == Some(self.id())
+    }
+
+    fn already_runs_at(&self, twin: &Location) -> Error {
+        Error::Usage(format!(
+            "the data directory {} belongs to a node that is already running at {twin}, so one of the two \
+             directories is a copy of the other. To add a node, use an empty directory. To open a backup as \
+             a separate cluster, use --restore-as NAME. To move the node, first stop it at {twin}",
+            self.path.display()
+        ))
+    }
+
+    fn needs_decision(&self, member: &str) -> Error {
+        let network = &self.network;
+        Error::Usage(format!(
+            "the data directory {} is a copy of a node's directory, and a copy joins the cluster {network} \
+             only if -h names a member. To open a backup as a separate cluster, use --restore-as NAME. To \
+             let the copy replace the original node, start it once with -h {member} and without --bootstrap",
+            self.path.display()
+        ))
+    }
+}
+
+/// Asks the nodes at `addresses`, and then the other members that those in the cluster `network` know.
+fn survey(node: &Node, network: &str, addresses: &BTreeSet<Location>) -> Vec<Answer> {
+    let ask_all = |addresses: Vec<&Location>| -> Vec<Answer> {
+        let answers = parallel_map(&addresses, PARALLEL, |address| ask(node, address));
+        answers.into_iter().flatten().collect()
+    };
+    let own = node.location();
+    let mut answers = ask_all(addresses.iter().filter(|it| *it != own).collect());
+    let is_unasked = |location: &&Location| {
+        if *location == own {
+            // A process on another host may advertise the same address as this one.
+            !node.endpoint().holds_address()
+        } else {
+            !addresses.contains(*location)
+        }
+    };
+    let others: BTreeSet<&Location> = answers
+        .iter()
+        .filter(|answer| *answer.gossip.network == *network)
+        .flat_map(|answer| &answer.gossip.members)
+        .filter(|member| member.status.is_live() && !member.is_legacy())
+        .map(|member| &member.location)
+        .filter(is_unasked)
+        .collect();
+    let more = ask_all(others.into_iter().collect());
+    answers.extend(more);
+    answers
+}
+
+/// Asks one node. Returns `None` if it does not reply, or if it is a legacy node.
+fn ask(node: &Node, address: &Location) -> Option<Answer> {
+    let dialer = node.dialer();
+    let replies = dialer.call_with_timeouts(TIMEOUTS, StoreSyncClient::new, address, |peer| {
+        Ok((peer.members()?, peer.stats(false).ok()))
+    });
+    let (gossip, stats) = replies.ok()?;
+    Some(Answer {
+        address: address.clone(),
+        gossip: Gossip::try_from(gossip).ok()?,
+        stats,
+    })
+}

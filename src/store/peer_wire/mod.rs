@@ -1,0 +1,3 @@
+//! Encodes and decodes the messages that only nodes exchange.
+
+mod rebalance;

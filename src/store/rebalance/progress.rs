@@ -1,0 +1,89 @@
+//! The messages in which nodes report the progress of their rebalance to each other.
+
+use std::sync::Arc;
+
+use super::gaps::Gap;
+use super::saved::{Restored, Saved};
+use crate::protocol::placement::{NodeId, Placement};
+
+/// How far a node has progressed in its current placement. The documentation of the `rebalance` module
+/// explains each phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// New writes also go to the replicas in the current placement.
+    Installed,
+    /// All writes that started before the current placement was installed have ended.
+    Drained,
+    /// The node holds all keys that the current placement assigns to it.
+    Synced,
+    /// The node routes reads by the current placement.
+    Switched,
+    /// The node has forgotten all older placements.
+    Settled,
+}
+
+/// The status that a node reports to a peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RebalanceStatus {
+    /// The node that sends the status.
+    pub sender: NodeId,
+    /// The id of the sender's current placement.
+    pub placement_id: u64,
+    /// The phase that the sender has reached in its current placement.
+    pub phase: Phase,
+    /// Whether the sender is admitted.
+    pub admitted: bool,
+    /// The id of the sender's read placement. None if the sender has no placement list yet.
+    pub read_placement_id: Option<u64>,
+    /// The ids of all placements on the sender's list, oldest first.
+    pub placement_ids: Vec<u64>,
+    /// The receiver's generation if the sender treats the receiver as a peer, and None otherwise. The
+    /// sender's peers are the members of its current placement and the leaving members that still reply.
+    pub seen_generation: Option<i64>,
+    /// Whether the sender has continued without the receiver, because the receiver was leaving and did not
+    /// reply.
+    pub is_receiver_gone: bool,
+    /// The sender's replication factor. None if the sender does not know it yet.
+    pub replicas: Option<usize>,
+    /// The sender's setting for network partitions (see
+    /// [`Routing::stops_on_split`](super::Routing::stops_on_split)). None if the sender does not know it yet.
+    pub stops_on_split: Option<bool>,
+    /// Orders the statuses of one sender. A more recent status has a higher number.
+    pub sequence: u64,
+    /// The number that orders the sender's read placement in time. A later read placement has a higher
+    /// number.
+    pub switch_number: u64,
+    /// The state saved in the sender's data directory. None if the sender is admitted or has no saved state.
+    pub recovered: Option<Saved>,
+    /// Whether the operator has told the sender to start without waiting for missing members.
+    pub is_forced: bool,
+    /// Says which [features](crate::protocol::features) the sender supports.
+    pub feature_level: i32,
+    /// Whether the sender has keys, and does not know of any writes that it has missed.
+    pub holds_store: bool,
+    /// Whether the sender may have acknowledged writes that some of the present members never saw.
+    pub brings_writes: bool,
+    /// The latest processes whose keys the sender holds. They include the sender once it is synced.
+    pub synced_as: Vec<NodeId>,
+}
+
+/// The placement list and the cluster settings, which an admitted node sends to a joining node.
+#[derive(Debug, Clone)]
+pub struct PlacementHistory {
+    /// The placements, oldest first.
+    pub placements: Vec<Arc<Placement>>,
+    /// The id of the placement that is used to route reads.
+    pub read_placement_id: u64,
+    /// The cluster's replication factor.
+    pub replicas: usize,
+    /// Whether only the majority side keeps serving during a network partition.
+    pub stops_on_split: bool,
+    /// The number that orders the read placement in time. A later read placement has a higher number.
+    pub switch_number: u64,
+    /// The saved placement from which the cluster was restored. None if it was not restored from disk.
+    pub restored: Option<Restored>,
+    /// The losses of members that may have held the only replicas of some keys.
+    pub gaps: Vec<Gap>,
+    /// When this node received the history, in milliseconds since 1970. It is 0 in a node's own history.
+    pub heard_at: i64,
+}

@@ -1,0 +1,207 @@
+//! `Members`: passes the current members to the rebalance, from either gossip or consensus.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::base::error::Error;
+use crate::membership::Status;
+use crate::node::Node;
+use crate::protocol::placement::NodeId;
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::consensus::{Host, LeaseStatus, LocalView};
+use crate::store::partitions::confirmations::Confirmations;
+use crate::store::partitions::losses::PartitionLosses;
+use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
+
+/// Applies membership changes to the rebalance. Threads share one instance.
+pub(crate) struct Members {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    confirmations: Arc<Confirmations>,
+    losses: Arc<PartitionLosses>,
+}
+
+impl Members {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        confirmations: &Arc<Confirmations>,
+        losses: &Arc<PartitionLosses>,
+    ) -> Arc<Members> {
+        Arc::new(Members {
+            view: view.clone(),
+            peers: peers.clone(),
+            confirmations: confirmations.clone(),
+            losses: losses.clone(),
+        })
+    }
+
+    /// Updates the rebalance with the members that consensus has chosen or, without consensus, with the
+    /// members that gossip reports. This may compute a new ring, so only background threads call it.
+    pub fn update_rebalance(&self) {
+        // The revision is read before the members, so that a change in between is picked up by the next call.
+        let revision = self.view.node.revision();
+        // A node that is out of service is not on its own ring. The rebalance would take it for a leaving node.
+        if self.view.node.is_out_of_service() {
+            return self.view.rebalance().on_out_of_service();
+        }
+        if self.view.routing().stops_on_split() {
+            // A process behind a firewall must not be mistaken for a process that has exited.
+            self.view.node.require_proof();
+        }
+        // A partition must be known before the new routing lets writes commit without the other side.
+        self.losses.update(&self.view);
+        self.confirmations.update_quorum();
+        let mut rebalance = self.view.rebalance();
+        let has_changed = self.view.members_revision() != revision;
+        let has_out_of_service = !self.view.node.members_out_of_service().is_empty();
+        rebalance.set_down_members(
+            self.view.node.silent_members().into_iter().collect(),
+            has_out_of_service,
+        );
+        rebalance.set_expected_members(self.view.expected_members(), self.view.node.time());
+        let mut removed = Vec::new();
+        if let Some(lease_status) = self.view.agreement.lease_status() {
+            let (authority, members) = by_consensus(&lease_status);
+            removed = rebalance.peers();
+            rebalance.follow(authority, members);
+            removed.retain(|node| rebalance.is_gone(node));
+        } else {
+            self.follow_gossip(&mut rebalance, has_changed);
+        }
+        // Releasing the lock publishes the new snapshot, which must happen before the revision is recorded.
+        drop(rebalance);
+        for node in &removed {
+            self.peers.close_connections(&node.location);
+        }
+        if has_changed {
+            self.confirmations.update_quorum();
+            self.view.set_members_revision(revision);
+        }
+    }
+
+    /// Stops serving if this node has been isolated, and applies the members from gossip if they have
+    /// changed.
+    fn follow_gossip(&self, rebalance: &mut Rebalance, has_changed: bool) {
+        let has_contact = self.view.node.has_contact();
+        let isolations = self.view.node.isolations();
+        if !has_contact || isolations != rebalance.isolations() {
+            rebalance.on_isolation(isolations);
+        }
+        if has_changed || rebalance.is_agreed() {
+            let (authority, members) = by_gossip(&self.view.node);
+            // The node may have gone out of service, and left its own ring, since the caller checked.
+            if self.view.node.is_out_of_service() {
+                return;
+            }
+            if rebalance.stops_on_split() {
+                // A quorum of the previous members may not be a quorum of the new members. The node must not
+                // serve or switch until the quorum has been computed again.
+                self.view.set_quorum_until(0);
+                rebalance.set_quorum(false);
+            }
+            rebalance.follow(authority, members);
+        }
+    }
+}
+
+impl Host for Members {
+    fn local_view(&self) -> Option<LocalView> {
+        let routing = self.view.routing();
+        if !routing.stops_on_split() {
+            return None;
+        }
+        Some(local_view(&self.view, &routing))
+    }
+
+    fn on_change(&self) {
+        self.update_rebalance();
+    }
+
+    fn fail(&self, why: Error) {
+        self.view.fail(why);
+    }
+}
+
+/// Returns the members as gossip reports them.
+fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
+    let snapshot = node.snapshot();
+    let members = MemberSnapshot {
+        me: NodeId::from(&snapshot.own),
+        live: snapshot.live.iter().map(NodeId::from).collect(),
+        leaving: snapshot.leaving.iter().map(NodeId::from).collect(),
+    };
+    (
+        Authority::Gossip {
+            has_out_of_reach: !node.out_of_reach().is_empty(),
+        },
+        members,
+    )
+}
+
+/// Returns the members that consensus has chosen. A process that is not a voting member sees only itself.
+fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
+    let LeaseStatus {
+        me, configuration, ..
+    } = lease_status;
+    let is_member = configuration.contains(me);
+    let leaving = configuration
+        .seats
+        .iter()
+        .filter(|member| is_member && member.is_leaving && member.node != *me);
+    let members = MemberSnapshot {
+        me: me.clone(),
+        live: if is_member {
+            configuration.placement()
+        } else {
+            BTreeSet::from([me.clone()])
+        },
+        leaving: leaving.map(|member| member.node.clone()).collect(),
+    };
+    let absent = configuration
+        .absent
+        .iter()
+        .map(|member| member.node.location.clone())
+        .collect();
+    (Authority::Consensus { is_member, absent }, members)
+}
+
+/// Summarizes the state of gossip and of the store for the consensus module.
+fn local_view(view: &View, routing: &Routing) -> LocalView {
+    let (node, may_act) = (&view.node, view.is_current(routing));
+    let snapshot = node.snapshot();
+    let placement = || routing.current().members().cloned().collect();
+    LocalView {
+        generation: snapshot.own.generation,
+        is_leaving: snapshot.own.status == Status::Left,
+        ring: snapshot
+            .live
+            .into_iter()
+            .map(|member| member.location)
+            .collect(),
+        ended: node.ended(),
+        serving: (may_act && routing.is_serving()).then(placement),
+        is_settled: routing.is_settled(),
+        is_out_of_service: node.is_out_of_service(),
+        holds_store: !routing.is_agreed()
+            && routing.missing().is_empty()
+            && view.rebalance().holds_store(),
+    }
+}
+
+/// Returns true if the members are chosen by consensus and may be about to change. The node must then not
+/// report that it is settled, because an operator takes that as permission to stop the next node.
+pub(crate) fn is_decision_due(view: &View, routing: &Routing) -> bool {
+    let Some(status) = view.agreement.lease_status() else {
+        // Consensus has been suspended, and the rebalance may not have followed yet.
+        return routing.is_agreed();
+    };
+    let (placement, live) = (status.configuration.placement(), view.node.snapshot().live);
+    let placed = placement.iter().map(|node| &node.location);
+    let is_steady = status.is_steady
+        && view.agreement.has_lease(routing.me())
+        && routing.current().members().eq(&placement)
+        && placed.eq(live.iter().map(|member| &member.location));
+    !is_steady
+}

@@ -1,0 +1,264 @@
+//! `Puller`: copies the keys of which this node has become a replica from the nodes that hold them.
+//!
+//! A node may already have many of the keys, from its data directory or from before a network partition. It
+//! then sends digests of its keys with each request, and the source skips the buckets whose digests match.
+//! The digests of one request cover as many buckets as it takes to fill them, so the number of requests depends
+//! on the amount of data. A source of an older release compares only one stripe for each request.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use log::{debug, info};
+
+use super::source::MIN_COMPARED_BY_STRIPE;
+use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
+use crate::diststore::TStoreSyncClient;
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::wire::from_page;
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::throttle::{Throttle, yield_to_clients};
+use crate::store::cluster::view::View;
+use crate::store::dedup::deduplicator::Deduplicator;
+use crate::store::durable::committer::Receipt;
+use crate::store::partitions::losses::PartitionLosses;
+use crate::store::rebalance::Pull;
+use crate::store::storage::Storage;
+use crate::store::table::{BUCKETS, Page, STRIPES};
+use crate::sys::{Instant, processor_time};
+
+/// The pause before a page is requested again after the disk had no space for it.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
+
+/// The maximum number of sources that are called at the same time.
+const PARALLEL: usize = 8;
+
+/// The minimum size of the local data, in bytes, for which digests are compared. Less data is simply copied
+/// again, which takes no more calls.
+const MIN_COMPARED: usize = 32 * 1024;
+
+/// How much a source can compare for one request.
+#[derive(Clone, Copy)]
+enum Comparison {
+    /// A range of buckets. This is assumed until a page shows otherwise.
+    Range,
+    /// One stripe, because the source runs an older release.
+    Stripe,
+}
+
+/// The receiving side of a key transfer. Threads share one instance.
+pub(crate) struct Puller {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    storage: Arc<Storage>,
+    throttle: Arc<Throttle>,
+    losses: Arc<PartitionLosses>,
+    dedup: Arc<Deduplicator>,
+    /// The number of keys received in the current rebalance.
+    pub received: AtomicU64,
+    /// Whether the source of the last page reported that it is busy serving clients.
+    source_is_busy: AtomicBool,
+    /// A delay before each page, in milliseconds. Tests set it so that they can observe a rebalance in
+    /// progress.
+    #[cfg(feature = "testing")]
+    pub page_delay: AtomicU64,
+}
+
+impl Puller {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        throttle: &Arc<Throttle>,
+        losses: &Arc<PartitionLosses>,
+        dedup: &Arc<Deduplicator>,
+    ) -> Puller {
+        Puller {
+            view: view.clone(),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            throttle: throttle.clone(),
+            losses: losses.clone(),
+            dedup: dedup.clone(),
+            received: AtomicU64::default(),
+            source_is_busy: AtomicBool::default(),
+            #[cfg(feature = "testing")]
+            page_delay: AtomicU64::default(),
+        }
+    }
+
+    /// Copies keys from each source until that source has sent everything or is not ready.
+    ///
+    /// The sources are normally called in parallel. While the nodes are busy serving clients, pages are
+    /// copied one at a time, with a pause after each page.
+    pub fn pull_from(&self, sources: &[NodeId]) {
+        let slowly = self.should_pull_slowly();
+        let parallel = if slowly { 1 } else { PARALLEL };
+        parallel_map(sources, parallel, |source| {
+            let mut before = processor_time();
+            let mut comparison = Comparison::Range;
+            // If the load changes, this call returns, and the caller starts again at the appropriate speed.
+            while self.should_pull_slowly() == slowly && self.pull_page(source, &mut comparison) {
+                if slowly {
+                    yield_to_clients(before);
+                    before = processor_time();
+                }
+            }
+        });
+    }
+
+    /// Logs how many keys were received in the rebalance that has just ended, and resets the count.
+    pub fn log_received(&self) {
+        let received = self.received.swap(0, Relaxed);
+        if received > 0 {
+            info!("rebalance: received {}", counted(received, "key"));
+        }
+    }
+
+    /// Returns true if this node or the source of the last page is busy serving clients.
+    fn should_pull_slowly(&self) -> bool {
+        self.source_is_busy.load(Relaxed) || self.throttle.is_busy(Instant::now())
+    }
+
+    /// Copies one page from `source`. Returns true if the page was applied, so that the caller can request
+    /// the next page at once. Updates `comparison` with what the page shows about the source.
+    fn pull_page(&self, source: &NodeId, comparison: &mut Comparison) -> bool {
+        // The attempt id and the cursor are read under one lock, so that they belong to the same attempt.
+        let (attempt_id, pull) = {
+            let rebalance = self.view.rebalance();
+            let mut pulls = rebalance.pulls().into_iter();
+            (
+                rebalance.attempt_id(),
+                pulls.find(|(node, _)| node == source),
+            )
+        };
+        let Some((_, mut pull)) = pull else {
+            return false;
+        };
+        if self.view.is_stopped() {
+            return false;
+        }
+        self.add_digests(source, &mut pull, *comparison);
+        #[cfg(feature = "testing")]
+        crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
+        let page = self
+            .peers
+            .pull(source, |client| client.pull((&pull).into()));
+        let page = page.map_err(|e| e.to_string());
+        if let Ok(page) = &page {
+            let is_busy = page.busy.unwrap_or(false);
+            self.source_is_busy.store(is_busy, Relaxed);
+        }
+        match page.and_then(from_page) {
+            // The cursor does not advance, so the same page is requested again when there may be space.
+            Ok(page) if !self.storage.has_room_for(&page) => {
+                self.view.rest(FULL_DISK_PAUSE);
+                false
+            }
+            Ok(page) => {
+                self.throttle.record_page(&page);
+                self.received.fetch_add(page.entries.len() as u64, Relaxed);
+                if pull.range_digests.is_some() && page.same_in_range.is_none() {
+                    *comparison = Comparison::Stripe;
+                }
+                self.restore_matching_buckets(source, &omitted_buckets(&pull, &page));
+                let mut last_receipt = Receipt::default();
+                for (key, entry) in page.entries {
+                    let key = Key::new(&key);
+                    debug!("received {key}");
+                    self.losses.compare(&self.storage.table, key, &entry);
+                    self.dedup.on_missed(key, entry.version);
+                    last_receipt = self.storage.keep(key, entry).max(last_receipt);
+                }
+                // The page must be on disk before it counts as copied. Once this node is synced, the former
+                // replicas may drop the keys, and a power failure would then lose them.
+                if !self.storage.disk().wait(last_receipt) {
+                    return false;
+                }
+                // The results of recent writes must move with their keys. Otherwise this node would execute
+                // a client's retry a second time.
+                let is_last_page = page.next.is_none();
+                (pull.digests, pull.range_digests) = (Vec::new(), None);
+                if is_last_page && !self.dedup.pull_writes(source, &pull) {
+                    return false;
+                }
+                self.view.rebalance().pulled(attempt_id, source, page.next);
+                true
+            }
+            Err(e) => {
+                debug!("could not copy keys from {} yet: {e}", source.location);
+                self.view.pause();
+                false
+            }
+        }
+    }
+
+    /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth
+    /// comparing.
+    fn add_digests(&self, source: &NodeId, pull: &mut Pull, comparison: Comparison) {
+        let recovered = self.storage.recovered.load_full();
+        let (offers_all, shared) = {
+            let rebalance = self.view.rebalance();
+            (rebalance.offers_all(), rebalance.shared_keys(source))
+        };
+        // Keys that were recovered from disk are compared if there are any. Otherwise, a node that has
+        // rejoined compares its live table.
+        let held = match recovered {
+            Some(recovered) => Some(recovered),
+            None if offers_all => Some(self.storage.table.clone()),
+            None => None,
+        };
+        let (Some(held), Some(shared)) = (held, shared) else {
+            return;
+        };
+        let first = pull.cursor.stripe;
+        let is_shared = |key: Key<'_>| shared.include(key);
+        let digests = match comparison {
+            Comparison::Range if held.bytes() >= MIN_COMPARED => {
+                held.digests(pull.cursor.bucket()..STRIPES * BUCKETS, is_shared)
+            }
+            Comparison::Stripe if held.bytes() >= MIN_COMPARED_BY_STRIPE => {
+                held.digests_of_stripe(first, is_shared)
+            }
+            Comparison::Range | Comparison::Stripe => return,
+        };
+        // An older source ignores the range, so the first stripe is also sent in the form that it knows. The
+        // buckets outside the range look empty to that source, so it sends their keys.
+        pull.digests = digests.to_stripe(first);
+        pull.range_digests = Some(digests);
+    }
+
+    /// Loads the recovered entries of the buckets in `same` into the table. The source has not sent these
+    /// buckets because their digests matched, so the keys would otherwise be missing.
+    fn restore_matching_buckets(&self, source: &NodeId, same: &BTreeSet<usize>) {
+        let recovered = self.storage.recovered.load_full();
+        let shared = self.view.rebalance().shared_keys(source);
+        let (Some(recovered), Some(shared)) = (recovered, shared) else {
+            return;
+        };
+        // The digests only cover the shared keys. Any other recovered key in these buckets may be stale.
+        let same = Vec::from_iter(same.iter().copied());
+        for (key, entry) in recovered.rows_in(&same, |key| shared.include(key)) {
+            // The entry came from this node's disk, so it does not have to be written again.
+            self.storage.table.apply(Key::new(&key), entry);
+        }
+    }
+}
+
+/// Returns the buckets that the source left out of `page`, counted from the start of the table.
+fn omitted_buckets(pull: &Pull, page: &Page) -> BTreeSet<usize> {
+    let Some(sent) = &pull.range_digests else {
+        return BTreeSet::new();
+    };
+    let first = pull.cursor.stripe * BUCKETS;
+    let mut omitted: BTreeSet<usize> = match &page.same_in_range {
+        Some(buckets) => buckets.iter().copied().collect(),
+        None => page.same.iter().map(|bucket| first + bucket).collect(),
+    };
+    // A faulty source could name a bucket that was not compared, or one that does not exist.
+    omitted.retain(|bucket| sent.buckets.contains_key(bucket));
+    omitted
+}

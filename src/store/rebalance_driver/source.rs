@@ -1,0 +1,109 @@
+//! `PageSource`: sends pages of this node's keys to a node that pulls them.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::diststore as wire;
+use crate::protocol::placement::Key;
+use crate::store::cluster::throttle::Throttle;
+use crate::store::cluster::view::View;
+use crate::store::rebalance::Pull;
+use crate::store::replica_reads::Lookup;
+use crate::store::storage::Storage;
+use crate::store::table::{BUCKETS, Digests, PAGE, SMALL_PAGE, STRIPES, bucket_at};
+use crate::sys::Instant;
+
+/// The minimum size of a table, in bytes, for which it is compared one stripe at a time with a node of an older
+/// release. That takes a call for each stripe, whereas a smaller table is copied in a few pages.
+pub(super) const MIN_COMPARED_BY_STRIPE: usize = 4 * PAGE;
+
+/// The sending side of a key transfer. Threads share one instance.
+pub(crate) struct PageSource {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    throttle: Arc<Throttle>,
+    lookup: Arc<Lookup>,
+    /// The number of keys sent to other nodes.
+    pub sent: AtomicU64,
+}
+
+impl PageSource {
+    pub fn new(
+        view: &Arc<View>,
+        storage: &Arc<Storage>,
+        throttle: &Arc<Throttle>,
+        lookup: &Arc<Lookup>,
+    ) -> PageSource {
+        PageSource {
+            view: view.clone(),
+            storage: storage.clone(),
+            throttle: throttle.clone(),
+            lookup: lookup.clone(),
+            sent: AtomicU64::default(),
+        }
+    }
+
+    /// Returns the next page of the keys that the puller needs, or None if this node is not ready to send it.
+    pub fn page_for(&self, pull: &Pull) -> Option<wire::Page> {
+        let routing = self.view.routing().clone();
+        let (filter, shared) = {
+            let rebalance = self.view.rebalance();
+            let shared = rebalance.shared_keys(&pull.puller);
+            (rebalance.transfer_filter(pull)?, shared)
+        };
+        let is_shared = |key: Key<'_>| shared.as_ref().is_some_and(|keys| keys.include(key));
+        let (mut same, mut end) = (Vec::new(), STRIPES * BUCKETS);
+        if let Some(theirs) = self.digests_to_compare(pull) {
+            let buckets = pull.cursor.bucket()..theirs.end;
+            let own = self.storage.table.digests(buckets, is_shared);
+            same = own.matching(&theirs);
+            // Keys beyond the compared buckets would all be sent, although the puller may have them.
+            end = own.end;
+        }
+        let has_same = |key: Key<'_>| same.binary_search(&bucket_at(key.point)).is_ok();
+        let includes = |key: Key<'_>| filter.includes(key) && !(has_same(key) && is_shared(key));
+        let may_include = |points| filter.may_include_points(points);
+        let is_busy = self.throttle.is_busy(Instant::now());
+        let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
+        let mut page = self.storage.table.page_until_bucket(
+            &pull.cursor,
+            max_bytes,
+            end,
+            may_include,
+            includes,
+        );
+        // If this node was isolated before or during the scan, the other members may have continued without
+        // it, and the page may be stale. The page must not contain pending writes either, because the puller
+        // would treat them as committed although they may still be rolled back.
+        if !self.view.is_current(&routing) || !self.lookup.are_committed(&page.unfinished) {
+            return None;
+        }
+        self.throttle.record_page(&page);
+        self.sent.fetch_add(page.entries.len() as u64, Relaxed);
+        if pull.range_digests.is_some() {
+            page.same_in_range = Some(same);
+        } else {
+            page.same = same.iter().map(|bucket| bucket % BUCKETS).collect();
+        }
+        Some(wire::Page {
+            busy: Some(is_busy),
+            ..page.into()
+        })
+    }
+
+    /// Returns the puller's digests, or None if there are none that are worth comparing.
+    fn digests_to_compare<'a>(&self, pull: &'a Pull) -> Option<Cow<'a, Digests>> {
+        if let Some(digests) = &pull.range_digests {
+            return Some(Cow::Borrowed(digests));
+        }
+        if pull.digests.is_empty() || self.storage.table.bytes() < MIN_COMPARED_BY_STRIPE {
+            return None;
+        }
+        Some(Cow::Owned(Digests::of_stripe(
+            pull.cursor.stripe,
+            &pull.digests,
+        )))
+    }
+}

@@ -1,0 +1,246 @@
+//! `StatusExchange`: sends and receives the statuses in which nodes report the progress of a rebalance.
+//!
+//! A background thread sends this node's status to all peers whenever it changes. The thread also polls
+//! lagging peers until the cluster is settled. A change that happens during a round of calls is sent in the
+//! next round.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{debug, warn};
+
+use super::members::Members;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
+use crate::base::retry::jittered;
+use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::protocol::placement::NodeId;
+use crate::protocol::wire::{invalid, refused};
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::consensus::waits_for;
+use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus};
+use crate::sys::Instant;
+
+/// The interval at which lagging peers are polled, in case a status was lost.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// If more peers than this are lagging, they are polled less often. Polls would otherwise take the processor time
+/// that those peers need to catch up.
+const POLLS_PER_INTERVAL: usize = 6;
+
+/// The interval at which the status thread checks whether this node has been isolated.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The maximum number of peers that are called at the same time.
+const PARALLEL: usize = 8;
+
+/// How long an incoming call waits for the rebalance to learn the latest members, which may include the
+/// caller.
+pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The current placement id, the phase, and whether the node is serving. The node sends its status to all
+/// peers whenever one of these changes.
+type Announced = (u64, Phase, bool);
+
+/// Sends this node's status and replies to the statuses of peers. Threads share one instance.
+pub(crate) struct StatusExchange {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    members: Arc<Members>,
+}
+
+impl StatusExchange {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, members: &Arc<Members>) -> StatusExchange {
+        StatusExchange {
+            view: view.clone(),
+            peers: peers.clone(),
+            members: members.clone(),
+        }
+    }
+
+    /// Runs the status thread until the store stops.
+    pub fn run(&self) {
+        let mut announced: Option<Announced> = None;
+        let mut reported_awaited = Vec::new();
+        let mut polled_at = Instant::now();
+        while self.view.wait_until_in_service() {
+            let changes = self.view.changes();
+            self.members.update_rebalance();
+            let rebalance = self.view.rebalance();
+            let placement_id = rebalance.current().id();
+            let state = (placement_id, rebalance.phase(), rebalance.is_serving());
+            let is_changed = announced != Some(state);
+            let mut peers = if is_changed {
+                rebalance.peers()
+            } else {
+                rebalance.lagging_peers()
+            };
+            let pause = POLL_INTERVAL * peers.len().div_ceil(POLLS_PER_INTERVAL) as u32;
+            if !is_changed && polled_at.elapsed() < pause {
+                peers.clear();
+            }
+            let awaited = rebalance.awaited();
+            drop(rebalance);
+            if awaited != reported_awaited && !awaited.is_empty() {
+                warn!(
+                    "all replicas of some keys may be unreachable, so this node refuses requests for those \
+                     keys; {}",
+                    waits_for(&awaited)
+                );
+            }
+            reported_awaited = awaited;
+            if is_changed || !peers.is_empty() {
+                announced = Some(state);
+                polled_at = Instant::now();
+                parallel_map(&peers, PARALLEL, |peer| self.exchange_status(peer));
+            } else {
+                self.view.wait_for_change(changes, jittered(CHECK_INTERVAL));
+            }
+        }
+    }
+
+    /// Processes a status that a peer has sent, and returns this node's status as the reply.
+    pub fn reply(
+        &self,
+        status: wire::RebalanceStatus,
+        wants_history: bool,
+    ) -> thrift::Result<wire::StatusReply> {
+        let status = RebalanceStatus::try_from(status).map_err(invalid)?;
+        let sender = status.sender.clone();
+        // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
+        // confirm a process that this node has already declared down.
+        let is_up_to_date = self.view.node.wait_until_published(MEMBERS_TIMEOUT)
+            && self.view.wait_for_members(MEMBERS_TIMEOUT);
+        if !is_up_to_date {
+            return Err(refused(
+                "this node is still applying a membership change; try again shortly",
+            ));
+        }
+        let is_down = self.view.node.is_down(&sender.location);
+        let mut rebalance = self.view.rebalance();
+        rebalance.on_status(None, status, None);
+        let history = if wants_history {
+            rebalance.history()
+        } else {
+            None
+        };
+        let mut reply = rebalance.status_for(&sender);
+        if is_down && !rebalance.is_agreed() {
+            // A sender that was declared down may stay on the ring for a while, but it must not be confirmed.
+            reply.seen_generation = None;
+        }
+        Ok(wire::StatusReply::new(
+            wire::RebalanceStatus::from(&reply),
+            history.as_ref().map(Into::into),
+        ))
+    }
+
+    /// Sends this node's status to `peer` and processes the status in its reply.
+    fn exchange_status(&self, peer: &NodeId) {
+        let (status, wants_history, asked_at) = {
+            let rebalance = self.view.rebalance();
+            let status = rebalance.status_for(peer);
+            (status, rebalance.wants_history(), rebalance.isolations())
+        };
+        let reply = self.peers.call(peer, |client| {
+            client.rebalance_status((&status).into(), wants_history)
+        });
+        let reply = reply.map_err(|e| e.to_string());
+        match reply.and_then(|reply| self.decode_reply(reply)) {
+            Ok((status, history)) => self.on_status_reply(peer, asked_at, status, history),
+            Err(e) => debug!("status exchange with {} failed: {e}", peer.location),
+        }
+    }
+
+    /// Decodes a peer's reply, and marks the placement history in it with the time of its arrival.
+    fn decode_reply(
+        &self,
+        reply: wire::StatusReply,
+    ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
+        let status = RebalanceStatus::try_from(reply.status.unwrap_or_default())?;
+        let history = reply.history.map(PlacementHistory::try_from);
+        let heard_at = self.view.node.time();
+        let mut history = history.transpose()?;
+        if let Some(history) = &mut history {
+            history.heard_at = heard_at;
+        }
+        Ok((status, history))
+    }
+
+    /// Processes the status with which `peer` has replied. `asked_at` is the number of times that this node
+    /// had been isolated when it sent the request.
+    fn on_status_reply(
+        &self,
+        peer: &NodeId,
+        asked_at: u64,
+        status: RebalanceStatus,
+        history: Option<PlacementHistory>,
+    ) {
+        let routing = self.view.routing().clone();
+        if !routing.is_agreed() && !routing.knows(status.placement_id) {
+            // The peer knows different members. Exchanging member lists first lets this node evaluate the
+            // status against the same members, without waiting for gossip to deliver them.
+            let exchanged = self.view.node.push_pull(&peer.location).is_ok();
+            debug!(
+                "{} has a different placement; member lists exchanged: {exchanged}",
+                peer.location
+            );
+            self.members.update_rebalance();
+        }
+        // A joining node checks its settings against replies only, because an unsolicited status may come
+        // from a different cluster. It also learns `--on-split stop` from peers that are not admitted yet.
+        let shows_cluster_settings = status.admitted
+            || (routing.required_stop_on_split().is_none() && status.stops_on_split == Some(true));
+        if shows_cluster_settings && self.view.rebalance().wants_history() {
+            let (replicas, stops_on_split) = (status.replicas, status.stops_on_split);
+            if let Err(e) = self.check_network(&peer.location, replicas, stops_on_split) {
+                return self.view.fail(e);
+            }
+        }
+        self.view
+            .rebalance()
+            .on_status(Some(asked_at), status, history);
+    }
+
+    /// Checks that this node's options are compatible with the settings of the cluster that `peer` belongs
+    /// to.
+    ///
+    /// If the cluster uses `--on-split stop` and this node has no setting of its own, the node adopts that
+    /// setting at once, because it must become a voting member before it can be admitted.
+    pub fn check_network(
+        &self,
+        peer: &Location,
+        replicas: Option<usize>,
+        stops_on_split: Option<bool>,
+    ) -> Result<(), Error> {
+        let rebalance = self.view.rebalance();
+        let required_replicas = rebalance.replicas();
+        let required_stop = rebalance.required_stop_on_split();
+        drop(rebalance);
+        if let (Some(ours), Some(theirs)) = (required_replicas, replicas)
+            && ours != theirs
+        {
+            return Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. \
+                 Start this node with --replicas {theirs}, or without that option",
+                counted(theirs, "replica")
+            )));
+        }
+        if let (Some(ours), Some(theirs)) = (required_stop, stops_on_split)
+            && ours != theirs
+        {
+            let mode = if theirs { "stop" } else { "continue" };
+            return Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster uses --on-split {mode}. Start this node with the same \
+                 setting, or without that option"
+            )));
+        }
+        if required_stop.is_none() && stops_on_split == Some(true) {
+            self.view.rebalance().require_stop_on_split(true);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! The store's fast path, which handles `fetch`, `fetch_as_owner`, `write` and `increment` without the
+//! generated code.
+//!
+//! Nearly all calls to a busy store are single-key reads, single-key writes and forwarded reads. For these
+//! calls, the generated code takes several times as long as the lookup itself. It also blocks the
+//! connection's thread while a write is being replicated.
+//!
+//! This module therefore handles any complete call that is encoded exactly as generated clients encode it.
+//! Other encodings, such as an old-style header or an extra field, fall through to the generated code. The
+//! fuzzer checks that both paths produce the same bytes.
+
+use std::sync::Arc;
+
+use log::debug;
+
+use super::codec::{
+    FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
+    put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
+};
+use crate::base::refusal::RefusalKind;
+use crate::protocol::placement::Key;
+use crate::protocol::request::{Executed, Terms};
+use crate::protocol::types::{call_deadline, ttl_of};
+use crate::protocol::versions::Value;
+use crate::protocol::wire::NOT_AN_OWNER;
+use crate::rpc::dispatch::FastPath;
+use crate::rpc::responder::Responder;
+use crate::store::client_reads::fetch::Fetcher;
+use crate::store::rebalance::ReadRoute;
+use crate::store::replica_reads::Lookup;
+use crate::store::writing::writer::{Writer, Written};
+
+/// The components that serve the fast-path calls.
+pub(super) struct FastCalls {
+    pub fetcher: Arc<Fetcher>,
+    pub lookup: Arc<Lookup>,
+    pub writer: Arc<Writer>,
+}
+
+impl FastPath for FastCalls {
+    fn try_handle(
+        &self,
+        call: &[u8],
+        reply: &mut Vec<u8>,
+        defer: &mut dyn FnMut() -> Option<Responder>,
+    ) -> Option<usize> {
+        self.try_fetch(call, reply, defer)
+            .or_else(|| self.try_fetch_as_owner(call, reply))
+            .or_else(|| self.try_write(call, defer))
+            .or_else(|| self.try_increment(call, defer))
+    }
+}
+
+impl FastCalls {
+    /// Answers a read locally, or forwards it to a replica.
+    fn try_fetch(
+        &self,
+        call: &[u8],
+        reply: &mut Vec<u8>,
+        defer: &mut dyn FnMut() -> Option<Responder>,
+    ) -> Option<usize> {
+        let (sequence, key, rest) = split_fetch(call)?;
+        let length = call.len() - rest.len();
+        let placed = Key::new(key);
+        let route = self.fetcher.direct_route(placed);
+        if route == ReadRoute::Local
+            && let Some(entry) = self.fetcher.lasting_entry(placed)
+        {
+            put_fetched(sequence, &Ok(Some(entry)), reply);
+        } else if let ReadRoute::Remote(placement_id, owner) = route
+            && let Some(responder) = defer()
+        {
+            let owner = (placement_id, owner);
+            self.fetcher.start_fetch(key, owner, move |held| {
+                let mut reply = Vec::with_capacity(256);
+                put_fetched(sequence, &held, &mut reply);
+                responder.reply(&reply, held.is_err());
+            });
+        } else {
+            let held = self.fetcher.fetch_until(key, call_deadline());
+            put_fetched(sequence, &held, reply);
+        }
+        Some(length)
+    }
+
+    fn try_fetch_as_owner(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
+        let (sequence, asked, rest) = split_fetch_as_owner(call)?;
+        let keys: Vec<Key<'_>> = asked.keys.into_iter().map(Key::new).collect();
+        let held = self.lookup.read_as_replica(asked.placement_id, &keys);
+        put_reply_header(FETCH_AS_OWNER, sequence, reply);
+        match held {
+            Some(held) => put_fetch_as_owner_reply(&held, reply),
+            None => put_refused(&RefusalKind::Unavailable.because(NOT_AN_OWNER), reply),
+        }
+        Some(call.len() - rest.len())
+    }
+
+    /// Starts a write without waiting for it. The thread that completes the write sends the reply.
+    fn try_write(
+        &self,
+        call: &[u8],
+        defer: &mut dyn FnMut() -> Option<Responder>,
+    ) -> Option<usize> {
+        let (sequence, (key, value), rest) = split_write(call)?;
+        let mutation = (key.to_vec(), Some(Value::of(key, value)));
+        let request = self.writer.request(mutation);
+        // A write that fails these checks falls through to the generated code, which sends the refusal.
+        self.writer.check_writes([&request]).ok()?;
+        let responder = defer()?;
+        debug!("received {}", Key::new(key));
+        let on_done = move |result: Written| {
+            let result = result.as_ref().map(|done| done.outcome.version);
+            responder.reply(&write_reply(sequence, result), result.is_err());
+        };
+        self.writer.start_write((request, Box::new(on_done)));
+        Some(call.len() - rest.len())
+    }
+
+    /// Starts an increment in the same way as a write.
+    fn try_increment(
+        &self,
+        call: &[u8],
+        defer: &mut dyn FnMut() -> Option<Responder>,
+    ) -> Option<usize> {
+        let (sequence, asked, rest) = split_increment(call)?;
+        let terms = Terms::increment(asked.amount, ttl_of(asked.ttl));
+        let request = self.writer.request_with((asked.key.to_vec(), None), terms);
+        self.writer.check_writes([&request]).ok()?;
+        let responder = defer()?;
+        let on_done = move |result: Written| {
+            let number = result.and_then(Executed::sum);
+            let reply = increment_reply(sequence, number.as_ref().copied());
+            responder.reply(&reply, number.is_err());
+        };
+        self.writer.start_write((request, Box::new(on_done)));
+        Some(call.len() - rest.len())
+    }
+}

@@ -1,0 +1,369 @@
+//! The store's Thrift methods. Each one decodes its arguments, calls one component, and encodes the reply.
+
+use std::time::Duration;
+
+use log::debug;
+
+use super::StoreHandler;
+use super::monitoring::node_stats;
+use crate::diststore::{self as wire, StoreSyncHandler};
+use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::request::{Condition, WriteReply, WriteRequest};
+use crate::protocol::types::{call_deadline, ttl_of};
+use crate::protocol::wire::{
+    NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
+};
+use crate::store::rebalance::Pull;
+use crate::store::storage::key_log::Place;
+use crate::sys::Instant;
+
+/// How long a primary keeps a caller waiting for a pending write to commit.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a `get` may take while the cluster has legacy nodes. A legacy node serves no other calls while it
+/// waits for a forwarded `get`, so a long wait would make it look dead.
+const LEGACY_GET_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+impl StoreHandler {
+    /// Decodes incoming writes and sets their deadlines.
+    fn requests(&self, writes: Vec<wire::Write>) -> thrift::Result<Vec<WriteRequest>> {
+        to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(invalid)
+    }
+
+    /// Decodes incoming updates in the same way.
+    fn update_requests(&self, updates: Vec<wire::Update>) -> thrift::Result<Vec<WriteRequest>> {
+        let exact = |update: &wire::Update| (update.expires_at, update.if_no_entry);
+        let exact: Vec<_> = updates.iter().map(exact).collect();
+        let decoded: Result<(Vec<_>, Vec<_>), _> = updates.into_iter().map(from_update).collect();
+        let (writes, updates) = decoded.map_err(invalid)?;
+        let mut requests = self.requests(writes)?;
+        for ((request, update), (expires_at, if_no_entry)) in
+            requests.iter_mut().zip(updates).zip(exact)
+        {
+            request.update = update;
+            request.expires_at = expires_at.filter(|time| *time > 0);
+            if if_no_entry == Some(true) && request.condition == Some(Condition::Version(0)) {
+                request.condition = Some(Condition::NoEntry);
+            }
+        }
+        Ok(requests)
+    }
+
+    /// Sends a client's writes to their primaries, and encodes the results.
+    fn execute(&self, requests: Vec<WriteRequest>) -> thrift::Result<Vec<wire::WriteResult>> {
+        let results = self.writer.write_requests(requests)?;
+        let reply = |result| match result {
+            Ok(executed) => WriteReply::from(executed),
+            Err(why) => WriteReply::Refused(why),
+        };
+        let replies = results.into_iter().map(reply);
+        Ok(replies.map(Into::into).collect())
+    }
+
+    /// Executes writes that were sent to the process with this generation as their primary.
+    fn execute_as_primary(
+        &self,
+        requests: Vec<WriteRequest>,
+        generation: i64,
+    ) -> wire::PrimaryReply {
+        self.throttle.record_call();
+        let primary = NodeId {
+            generation,
+            ..self.view.routing().me().clone()
+        };
+        // Increments of one key from different callers would otherwise take turns at the key's lock, and each
+        // would need a round of replication of its own.
+        let replies = if requests.iter().any(|request| request.amount().is_some()) {
+            self.writer.attempt_in_batch(&primary, requests)
+        } else {
+            self.primary.write_as_primary(&primary, &requests)
+        };
+        let results: Vec<wire::WriteResult> = replies.into_iter().map(Into::into).collect();
+        wire::PrimaryReply::new(results, self.view.clock_ms() as i64)
+    }
+}
+
+impl StoreSyncHandler for StoreHandler {
+    fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>> {
+        let deadline = if self.view.node.has_legacy() {
+            Instant::now() + LEGACY_GET_TIMEOUT
+        } else {
+            call_deadline()
+        };
+        // The `get` of 2009 declares no exception, so a refusal is sent as an application exception.
+        let held = self
+            .fetcher
+            .fetch_until(&key, deadline)
+            .map_err(String::from)?;
+        let value = held.and_then(|entry| entry.value);
+        Ok(value.map_or_else(Vec::new, |value| value.to_vec()))
+    }
+
+    fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
+        debug!("received {}", Key::new(&key));
+        self.oneway.put(key, value);
+        Ok(())
+    }
+
+    fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        debug!("received {}", Key::new(&key));
+        let outcome = self.try_write(&key, Some(&value), None)?;
+        Ok(outcome.version)
+    }
+
+    fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
+        Ok(to_read_result(
+            self.fetcher.fetch_until(&key, call_deadline())?,
+        ))
+    }
+
+    fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
+        let outcome = self.try_write(&key, None, None)?;
+        Ok(outcome.existed)
+    }
+
+    fn handle_write_if(
+        &self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        version: i64,
+    ) -> thrift::Result<wire::WriteResult> {
+        let outcome = self.try_write(&key, Some(&value), Some(version))?;
+        Ok(WriteReply::Done(outcome).into())
+    }
+
+    fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<wire::WriteResult> {
+        let outcome = self.try_write(&key, None, Some(version))?;
+        Ok(WriteReply::Done(outcome).into())
+    }
+
+    fn handle_increment(&self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+        Ok(self.increment(&key, amount, ttl_of(ttl))?)
+    }
+
+    fn handle_touch(&self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+        Ok(self.touch(&key, ttl_of(ttl), None)?.existed)
+    }
+
+    fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        Ok(self.write_keeping_ttl(&key, &value, None)?.version)
+    }
+
+    fn handle_write_many(
+        &self,
+        writes: Vec<wire::Write>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        self.execute(self.requests(writes)?)
+    }
+
+    fn handle_update_many(
+        &self,
+        updates: Vec<wire::Update>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        self.execute(self.update_requests(updates)?)
+    }
+
+    fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
+        let held = self.fetcher.fetch_many(&keys)?;
+        Ok(held.into_iter().map(to_read_result).collect())
+    }
+
+    fn handle_list_keys(
+        &self,
+        prefix: Vec<u8>,
+        cursor: Vec<u8>,
+        limit: i32,
+    ) -> thrift::Result<wire::KeyPage> {
+        Ok(self.lister.list_keys(&prefix, &cursor, limit)?)
+    }
+
+    fn handle_wait_for_change(
+        &self,
+        key: Vec<u8>,
+        version: i64,
+        timeout: i32,
+    ) -> thrift::Result<wire::ReadResult> {
+        Ok(self.watches.wait_for_change(&key, version, timeout)?)
+    }
+
+    fn handle_wait_for_prefix(
+        &self,
+        prefix: Vec<u8>,
+        cursor: Vec<u8>,
+        timeout: i32,
+    ) -> thrift::Result<wire::ChangedKeys> {
+        Ok(self.watches.wait_for_prefix(&prefix, &cursor, timeout)?)
+    }
+
+    fn handle_topology(&self) -> thrift::Result<wire::Topology> {
+        self.guard.check_serving()?;
+        let routing = self.view.routing();
+        if !routing.is_serving() {
+            return Err(refused("this node has not joined its cluster yet"));
+        }
+        let current = routing.current();
+        let read = routing.read_placement();
+        let read = read.filter(|read| read.id() != current.id());
+        let read_members = read.map(|read| members(read)).unwrap_or_default();
+        let has_legacy = self.view.node.has_legacy();
+        let network = self.view.node.network();
+        Ok(wire::Topology {
+            feature_level: Some(self.view.feature_level()),
+            ..wire::Topology::new(members(current), has_legacy, read_members, network)
+        })
+    }
+
+    fn handle_scan(
+        &self,
+        placement_id: i64,
+        cursor: wire::Cursor,
+        range: wire::KeyRange,
+        with_values: bool,
+    ) -> thrift::Result<wire::ScannedKeys> {
+        let cursor = cursor.try_into().map_err(invalid)?;
+        self.scanner
+            .scan(placement_id as u64, &cursor, &range, with_values)
+    }
+
+    fn handle_scan_sorted(
+        &self,
+        placement_id: i64,
+        range: wire::KeyRange,
+        limit: i32,
+        with_values: bool,
+    ) -> thrift::Result<wire::SortedKeys> {
+        self.scanner
+            .scan_sorted(placement_id as u64, &range, limit, with_values)
+    }
+
+    fn handle_write_as_primary(
+        &self,
+        writes: Vec<wire::Write>,
+        generation: i64,
+    ) -> thrift::Result<wire::PrimaryReply> {
+        Ok(self.execute_as_primary(self.requests(writes)?, generation))
+    }
+
+    fn handle_update_as_primary(
+        &self,
+        updates: Vec<wire::Update>,
+        generation: i64,
+    ) -> thrift::Result<wire::PrimaryReply> {
+        Ok(self.execute_as_primary(self.update_requests(updates)?, generation))
+    }
+
+    fn handle_replicate(
+        &self,
+        primary: wire::NodeId,
+        copies: Vec<wire::Copy>,
+        placement_id: i64,
+        finished: i64,
+    ) -> thrift::Result<wire::ReplicateResult> {
+        self.throttle.record_call();
+        let primary = NodeId::try_from(primary)?;
+        let placement_id = placement_id as u64;
+        Ok(self
+            .receiver
+            .apply_replicated(&primary, copies, placement_id, finished))
+    }
+
+    fn handle_wait_until_finished(&self, generation: i64, sequence: i64) -> thrift::Result<bool> {
+        let routing = self.view.routing().clone();
+        if routing.me().generation != generation {
+            return Err(refused(
+                "the call is for a different process (generation) than the one at this address",
+            ));
+        }
+        let deadline = Instant::now() + FINISH_TIMEOUT;
+        Ok(routing.sequence().wait_until_finished(sequence, deadline))
+    }
+
+    fn handle_recall_writes(
+        &self,
+        ids: Vec<wire::WriteId>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        let replies = self.dedup.recall_writes(ids);
+        Ok(replies.into_iter().map(Into::into).collect())
+    }
+
+    fn handle_fetch_as_owner(
+        &self,
+        keys: Vec<Vec<u8>>,
+        placement_id: i64,
+    ) -> thrift::Result<Vec<wire::ReadResult>> {
+        let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key)).collect();
+        match self.lookup.read_as_replica(placement_id as u64, &keys) {
+            Some(held) => Ok(held.into_iter().map(to_read_result).collect()),
+            None => Err(refused(NOT_AN_OWNER)),
+        }
+    }
+
+    fn handle_wait_as_owner(
+        &self,
+        key: Vec<u8>,
+        version: i64,
+        timeout: i32,
+    ) -> thrift::Result<wire::ReadResult> {
+        Ok(self.watches.wait_as_replica(&key, version, timeout)?)
+    }
+
+    fn handle_wait_for_commits(
+        &self,
+        prefix: Vec<u8>,
+        log: i64,
+        position: i64,
+    ) -> thrift::Result<wire::CommittedKeys> {
+        Ok(self
+            .watches
+            .wait_for_commits(&prefix, Place { log, position })?)
+    }
+
+    fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
+        let member = NodeId::try_from(member).map_err(invalid)?;
+        Ok(self.confirmations.confirm(&member, placement_id as u64))
+    }
+
+    fn handle_report(&self, report: wire::Report) -> thrift::Result<wire::Report> {
+        self.consensus.on_request(report).map_err(refused)
+    }
+
+    fn handle_rebalance_status(
+        &self,
+        status: wire::RebalanceStatus,
+        wants_history: bool,
+    ) -> thrift::Result<wire::StatusReply> {
+        self.exchange.reply(status, wants_history)
+    }
+
+    fn handle_pull(&self, pull: wire::Pull) -> thrift::Result<wire::Page> {
+        let pull = Pull::try_from(pull).map_err(invalid)?;
+        let page = self.source.page_for(&pull);
+        page.ok_or_else(|| refused("this node is not ready to send"))
+    }
+
+    fn handle_pull_writes(
+        &self,
+        pull: wire::Pull,
+        place: i64,
+    ) -> thrift::Result<wire::RecentWrites> {
+        let pull = Pull::try_from(pull).map_err(invalid)?;
+        let place =
+            u64::try_from(place).map_err(|_| invalid("`place` must not be negative".into()))?;
+        let writes = self.dedup.writes_for(&pull, place);
+        writes.ok_or_else(|| refused("this node is not ready to send"))
+    }
+
+    fn handle_stats(&self, count_primary: bool) -> thrift::Result<wire::NodeStats> {
+        Ok(node_stats(self, count_primary))
+    }
+
+    fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
+        let held = self.storage.table.look_up(Key::new(&key));
+        let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
+        Ok(wire::HeldCopy {
+            version: Some(held.as_ref().map_or(0, |held| held.entry.version)),
+            bytes: value.map(|value| value.len() as i64),
+            is_finished: Some(held.as_ref().is_none_or(|held| held.is_finished)),
+        })
+    }
+}

@@ -1,0 +1,196 @@
+//! `StoreHandler`: serves the store over Thrift. It extends the locator service in the same way as a
+//! user-defined service would.
+
+mod codec;
+mod fast_path;
+mod methods;
+mod monitoring;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::info;
+
+use self::fast_path::FastCalls;
+use self::monitoring::VisibleStore;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::diststore::{StoreSyncClient, TStoreSyncClient};
+use crate::membership::{Event, EventKind};
+use crate::node::endpoint::Endpoint;
+use crate::node::{Node, Vitals};
+use crate::protocol::placement::NodeId;
+use crate::rpc::dispatch::FastPath;
+use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
+use crate::service::http::Source;
+use crate::store::rebalance_driver::handoff::leave_and_hand_off;
+use crate::store::store::Store;
+use crate::store::threads::Threads;
+
+/// The store's service type. It also identifies version 1 of the protocol between nodes.
+///
+/// The protocol can be extended with optional fields, and with new methods as long as callers cope with peers
+/// that lack them ([`Error::is_unknown_method`]). A change that older nodes cannot ignore needs a new service
+/// type, `diststore.Store.v2`. All released nodes refuse to join a cluster of that type, so a cluster may
+/// switch to it only after its last older node has left.
+pub const SERVICE: &str = "diststore.Store";
+
+/// The Thrift handler of a store node. Cloning it is cheap, and all clones share the same store.
+#[derive(Clone)]
+pub struct StoreHandler {
+    store: Arc<Store>,
+    threads: Arc<Threads>,
+}
+
+impl Deref for StoreHandler {
+    type Target = Store;
+
+    fn deref(&self) -> &Store {
+        &self.store
+    }
+}
+
+impl StoreHandler {
+    /// Creates a handler that serves `store`.
+    pub fn new(store: Store) -> StoreHandler {
+        StoreHandler {
+            store: Arc::new(store),
+            threads: Arc::default(),
+        }
+    }
+
+    /// Returns a sentence that describes what would be lost if the process exited now.
+    pub fn at_risk(&self) -> String {
+        let keys = counted(self.storage.table.keys(), "key");
+        match self.view.routing().replicas() {
+            Some(1) | None => format!("no other node holds the {keys} here"),
+            Some(copies) => {
+                format!(
+                    "{keys} will be missing one of {copies} replicas until the cluster has rebalanced"
+                )
+            }
+        }
+    }
+}
+
+impl BaseHandler for StoreHandler {
+    fn endpoint(&self) -> &Endpoint {
+        self.view.node.endpoint()
+    }
+
+    fn service_types(&self) -> Vec<String> {
+        service_chain(&["locator.Base", "locator.Locator", SERVICE])
+    }
+
+    fn oneway_methods(&self) -> Vec<String> {
+        service_chain(&["put"])
+    }
+
+    fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
+        Some(Arc::new(FastCalls {
+            fetcher: self.fetcher.clone(),
+            lookup: self.lookup.clone(),
+            writer: self.writer.clone(),
+        }))
+    }
+
+    fn debug(&self) {
+        self.view.node.debug();
+        let (keys, bytes) = (
+            counted(self.storage.table.keys(), "key"),
+            self.storage.table.bytes(),
+        );
+        let routing = self.view.routing();
+        let (placement_id, phase) = (routing.current().id(), routing.phase());
+        info!("{keys} in {bytes} bytes, placement {placement_id:x} {phase:?}");
+    }
+}
+
+impl LocatorHandler for StoreHandler {
+    fn node(&self) -> &Node {
+        &self.view.node
+    }
+
+    fn may_join(&self, peer: &Location) -> Result<(), Error> {
+        let dialer = self.view.node.dialer();
+        // A failure is ignored here: joining detects an unreachable peer later, and legacy nodes have no `stats`.
+        let stats = dialer.call(StoreSyncClient::new, peer, |peer| peer.stats(false));
+        stats.map_or(Ok(()), |stats| {
+            let replicas = stats.replicas.map(|replicas| replicas as usize);
+            self.exchange
+                .check_network(peer, replicas, stats.stops_on_split)
+        })
+    }
+
+    fn vitals(&self) -> Vitals {
+        Vitals {
+            sync_time: self.storage.disk().measure_sync_time(),
+            is_transferring: self.throttle.is_transferring(),
+        }
+    }
+
+    fn can_spare_member(&self, member: &Location) -> bool {
+        let ring = self.view.node.ring();
+        self.view
+            .routing()
+            .can_spare(member, |other| ring.contains(other))
+    }
+
+    fn source(&self) -> Arc<dyn Source> {
+        Arc::new(VisibleStore::new(self.store.clone()))
+    }
+
+    fn joined(&self, bootstrapped: bool) {
+        let has_called = self.restart.call_members_if_forced();
+        // The generation also changes if the node has adopted a different time since the store was created.
+        if has_called || self.view.routing().me().generation != self.view.node.generation() {
+            self.view.node.wait_until_published(Duration::from_secs(10));
+            self.members.update_rebalance();
+        }
+        let is_new = bootstrapped && !self.restart.is_returning();
+        if is_new {
+            self.restart.bootstrap();
+        }
+        self.consensus
+            .begin(NodeId::from(&self.view.node.snapshot().own), is_new);
+        self.view.rebalance().mark_joined();
+        self.threads.start(&self.store);
+    }
+
+    fn ring_changed(&self, changes: &[Event]) {
+        self.members.update_rebalance();
+        self.legacy.update_doubts();
+        // Close connections only after the update, so that an interrupted call does not retry the same node.
+        for change in changes {
+            if change.kind == EventKind::Down {
+                self.peers.close_connections(&change.location);
+            }
+        }
+    }
+
+    fn declare_member_gone(&self, location: &Location) -> bool {
+        self.guard.hidden.members_away().contains(location)
+            | self.consensus.declare_gone(location)
+            | self.view.node.declare_gone(location)
+            | self.view.rebalance().give_up_writes_of(location)
+    }
+
+    fn cleanup(&self) {
+        leave_and_hand_off(
+            &self.view,
+            &self.storage,
+            &self.legacy,
+            &self.members,
+            &self.source,
+        );
+    }
+
+    fn stopped(&self) {
+        self.view.stop();
+        self.peers.cancel_pulls();
+        self.consensus.say_goodbye();
+        self.threads.join();
+        self.storage.disk().close();
+    }
+}

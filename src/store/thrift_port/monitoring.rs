@@ -1,0 +1,212 @@
+//! Reports the state of a store node: metrics and health over HTTP, and the reply to the `stats` call.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::Value;
+
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::diststore as wire;
+use crate::node::Node;
+use crate::protocol::placement::Key;
+use crate::service::http::Source;
+use crate::service::http::metrics::Metrics;
+use crate::status::key::KeyStatus;
+use crate::status::store::StoreStatus;
+use crate::store::directory_claim::Claim;
+use crate::store::rebalance::Phase;
+use crate::store::rebalance_driver::members::is_decision_due;
+use crate::store::rebalance_driver::status_exchange::MEMBERS_TIMEOUT;
+use crate::store::store::Store;
+use crate::sys::Mutex;
+
+/// Supplies a store's data to the HTTP server.
+pub(crate) struct VisibleStore {
+    store: Arc<Store>,
+    /// The previous status, used to compute the speed of a rebalance. The lock is not held during a call.
+    before: Mutex<Option<StoreStatus>>,
+}
+
+impl VisibleStore {
+    pub fn new(store: Arc<Store>) -> VisibleStore {
+        let before = Mutex::default();
+        VisibleStore { store, before }
+    }
+}
+
+impl Source for VisibleStore {
+    fn node(&self) -> &Node {
+        &self.store.view.node
+    }
+
+    fn is_serving(&self) -> bool {
+        let view = &self.store.view;
+        view.routing().is_serving() && view.has_quorum() && view.rebalance().is_store_held()
+    }
+
+    fn alarm(&self) -> Option<String> {
+        let storage = &self.store.storage;
+        let full = storage.disk().full().or_else(|| storage.full_memory());
+        full.map(String::from)
+    }
+
+    fn status(&self) -> Result<Value, Error> {
+        let (node, before) = (self.node(), self.before.lock().take());
+        let status = StoreStatus::ask_once(node.dialer(), node.location(), before.as_ref())?;
+        let json = status.json();
+        *self.before.lock() = Some(status);
+        Ok(json)
+    }
+
+    fn key(&self, key: &[u8]) -> Result<Value, Error> {
+        let node = self.node();
+        Ok(KeyStatus::ask(node.dialer(), node.location(), key)?.json())
+    }
+
+    fn add_metrics(&self, metrics: &mut Metrics) {
+        let (store, routing, table) = (
+            &self.store,
+            self.store.view.routing(),
+            &self.store.storage.table,
+        );
+        metrics.add("store_keys", table.keys());
+        metrics.add("store_primary_keys", primary_keys(store));
+        metrics.add("store_size_bytes", table.bytes());
+        metrics.add("store_tombstones", table.tombstones());
+        let (memory, is_full) = (&store.storage.memory, store.storage.full_memory().is_some());
+        metrics.add("store_memory_full", u8::from(is_full));
+        if let Some(limit) = memory.limit() {
+            metrics.add("store_memory_limit_bytes", limit);
+            metrics.add("store_memory_used_bytes", memory.counted(table.usage()));
+        }
+        metrics.add("store_replicas", routing.replicas().unwrap_or(0));
+        metrics.add("store_settled", u8::from(routing.is_settled()));
+        metrics.add("store_rebalance_phase", routing.phase() as u8);
+        metrics.add("store_received_keys", store.puller.received.load(Relaxed));
+        metrics.add("store_sent_keys", store.source.sent.load(Relaxed));
+        metrics.add("store_superseded_keys", store.losses.total());
+        metrics.add("store_retries", store.view.retries.load(Relaxed));
+        metrics.add("store_watch_calls", store.watches.waiting_calls());
+        if let Some(disk) = store.storage.disk().stats() {
+            metrics.add("store_disk_syncs", disk.syncs);
+            metrics.add("store_disk_sync_seconds", disk.sync_nanos as f64 / 1e9);
+            metrics.add("store_disk_written_bytes", disk.written);
+            metrics.add("store_disk_waiting_bytes", disk.waiting);
+            metrics.add("store_disk_free_bytes", disk.free);
+            metrics.add("store_disk_reserve_bytes", disk.reserve);
+        }
+        metrics.add(
+            "members_out_of_reach",
+            store.view.node.silent_members().len(),
+        );
+    }
+}
+
+/// Builds this node's reply to `stats`.
+pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats {
+    // Without this wait, the node could report that it is settled before it has processed a ring change.
+    store.view.wait_for_members(MEMBERS_TIMEOUT);
+    let routing = store.view.routing().clone();
+    // A node that reports that it is settled must have counted its losses by then.
+    store.losses.update(&store.view);
+    let phase = if is_decision_due(&store.view, &routing) {
+        Phase::Installed
+    } else {
+        routing.phase()
+    };
+    // While a restarted node waits for other members, its keys are still in the table recovered from disk.
+    let recovered = store.storage.recovered.load_full();
+    let recovered = recovered
+        .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
+    let table = recovered.as_ref().unwrap_or(&store.storage.table);
+    let faults = store.view.node.members_out_of_service();
+    let mut ages = store.view.node.out_of_reach();
+    ages.retain(|(member, _)| !faults.contains_key(member));
+    let silent_for = ages.iter().map(|(_, age)| *age).max();
+    // A member that is out of service serves nobody, so it is no side of a partition even if this node needs it.
+    let (needed, silent): (BTreeSet<Location>, BTreeSet<Location>) = out_of_reach(store)
+        .into_iter()
+        .partition(|member| faults.contains_key(member));
+    let stalled_by: BTreeSet<Location> = needed.into_iter().chain(store.peers.stalling()).collect();
+    let has_awaited_keys = !store.view.rebalance().awaited().is_empty();
+    let tls = store.view.node.tls_status();
+    let expires = tls.as_ref().and_then(|tls| tls.expires);
+    wire::NodeStats {
+        keys: Some(table.keys() as i64),
+        primary_keys: count_primary.then(|| primary_keys(store) as i64),
+        bytes: Some(table.bytes() as i64),
+        replicas: routing.replicas().map(|replicas| replicas as i32),
+        phase: Some(phase.into()),
+        serving: Some(routing.is_serving() && !store.view.node.is_out_of_service()),
+        keys_received: Some(store.puller.received.load(Relaxed) as i64),
+        placement_id: Some(routing.current().id() as i64),
+        server: Some(store.view.node.endpoint().server().stats()),
+        silent: Some(silent.iter().map(Into::into).collect()),
+        silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
+        superseded: Some(store.losses.total() as i64),
+        cut_links: Some(store.view.node.cut_links().iter().map(Into::into).collect()),
+        is_stopped: Some(!store.view.has_quorum()),
+        stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
+        full_disk: store.storage.disk().full().map(String::from),
+        full_memory: store.storage.full_memory().map(String::from),
+        out_of_service: Some(
+            faults
+                .into_iter()
+                .map(|(member, fault)| (member.to_string(), fault))
+                .collect(),
+        ),
+        fault: store.view.node.fault(),
+        outdated: store.guard.outdated_reason(),
+        side_keys: (count_primary && !silent.is_empty()).then(|| side_keys(store, &silent) as i64),
+        lacks_keys: Some(has_awaited_keys || store.guard.hidden.check_all_keys().is_err()),
+        stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
+        certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
+        tls_warnings: tls.map(|tls| tls.warnings),
+        node_id: store.restart.claim().map(Claim::id),
+        node_age: store.restart.claim().map(Claim::age),
+        program: Some(env!("CARGO_PKG_VERSION").into()),
+        missing: Some(
+            routing
+                .missing()
+                .iter()
+                .map(|node| (&node.location).into())
+                .collect(),
+        ),
+    }
+}
+
+/// Counts the keys with a value for which this node is the primary. For a large table this is an estimate.
+fn primary_keys(store: &Store) -> usize {
+    let routing = store.view.routing();
+    let (current, me) = (routing.current(), routing.me());
+    let is_primary = |point| current.is_primary(me, Key { bytes: b"", point });
+    store.storage.table.count(is_primary)
+}
+
+/// Counts the keys with a value for which this node is the first replica that is not `silent`. Without a quorum the
+/// placement cannot change, so the primaries of the other keys are still the silent members.
+fn side_keys(store: &Store, silent: &BTreeSet<Location>) -> usize {
+    let routing = store.view.routing();
+    let replicas = routing.replicas().unwrap_or(1);
+    let is_first = |point| {
+        let mut owners = routing
+            .current()
+            .owners(Key { bytes: b"", point }, replicas);
+        owners.find(|owner| !silent.contains(&owner.location)) == Some(routing.me())
+    };
+    store.storage.table.count(is_first)
+}
+
+/// Returns the members that may be on the other side of a network partition, or that this node is waiting for.
+fn out_of_reach(store: &Store) -> BTreeSet<Location> {
+    let awaited = store.view.rebalance().awaited();
+    let all = [
+        store.view.node.silent_members(),
+        store.view.agreement.awaited(),
+        awaited,
+        Vec::from_iter(store.guard.hidden.members_away()),
+    ];
+    all.into_iter().flatten().collect()
+}
