@@ -21,7 +21,7 @@ use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
 use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
 use crate::protocol::scan::sorted_scan::SortedScan;
-use crate::store::table::{STRIPES, stripe_of};
+use crate::protocol::stripes::{STRIPES, stripe_of};
 use crate::sys::{Instant, thread};
 
 /// A scan in progress.

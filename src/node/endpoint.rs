@@ -24,13 +24,12 @@ use crate::base::location::Location;
 use crate::base::shutdown::Shutdown;
 use crate::membership::Tags;
 use crate::rpc::dialer::Dialer;
+#[doc(inline)]
+pub use crate::rpc::discover::FIRST_PORT;
 use crate::rpc::limits::{ServerLimits, http_limits};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::Identity;
 use crate::sys::Mutex;
-
-/// The first port that nodes use by default, as in the original Python program.
-pub const FIRST_PORT: u16 = 9900;
 
 /// Options that say where a service listens and which peers it accepts.
 #[derive(Debug, Clone)]

@@ -13,7 +13,7 @@ use crate::client::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
 use crate::client::bulk::progress::Progress;
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::placement::Key;
-use crate::store::table::STRIPES;
+use crate::protocol::stripes::STRIPES;
 use crate::sys::sync_all;
 use clap::{Parser, ValueEnum};
 use log::warn;

@@ -7,12 +7,13 @@ use crate::base::error::Error;
 use crate::diststore::StoreSyncProcessor;
 use crate::node::Node;
 use crate::programs::cli::{self, NodeOptions, RedisOptions};
+use crate::protocol::SERVICE;
 use crate::protocol::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
 use crate::service::handler::serve;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
 use crate::store::store::Store;
-use crate::store::thrift_port::{SERVICE, StoreHandler};
+use crate::store::thrift_port::StoreHandler;
 use clap::Parser;
 use log::{info, warn};
 

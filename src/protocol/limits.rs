@@ -23,6 +23,9 @@ pub const MAX_KEY: usize = u16::MAX as usize - size_of::<u32>();
 /// The maximum value length that fits into a message, in bytes.
 pub const MAX_VALUE: usize = 16 * 1024 * 1024;
 
+/// Up to this many keys are counted exactly. In a larger table, the count is estimated.
+pub(crate) const COUNTED: usize = 50_000;
+
 /// The bytes that a message needs in addition to its value, for the longest key and all other fields.
 const MESSAGE_OVERHEAD: usize = 128 * 1024;
 

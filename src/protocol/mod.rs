@@ -1,4 +1,13 @@
-//! What the store and its clients share.
+//! What the store and its clients share. Nothing here holds keys or runs a node.
+//!
+//! | modules | what they define |
+//! |---|---|
+//! | `placement`, `stripes` | Where a key is: on which nodes, and in which part of their tables. |
+//! | `versions`, `limits` | Entries with their versions, and how large they may be. |
+//! | `request`, `updates` | What a caller can ask of a write, and the result. |
+//! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what older nodes lack. |
+//! | `forwarder`, `primary_clocks` | How a write is sent to its primary. |
+//! | `scan` | How the keys of all members are read. |
 
 pub mod features;
 pub(crate) mod forwarder;
@@ -7,7 +16,16 @@ pub mod placement;
 pub mod primary_clocks;
 pub mod request;
 pub mod scan;
+pub mod stripes;
 pub mod types;
 pub mod updates;
 pub mod versions;
 pub mod wire;
+
+/// The store's service type. It also identifies version 1 of the protocol between nodes.
+///
+/// The protocol can be extended with optional fields, and with new methods as long as callers cope with peers
+/// that lack them (`Error::is_unknown_method`). A change that older nodes cannot ignore needs a new service
+/// type, `diststore.Store.v2`. All released nodes refuse to join a cluster of that type, so a cluster may
+/// switch to it only after its last older node has left.
+pub const SERVICE: &str = "diststore.Store";

@@ -7,8 +7,10 @@ use log::debug;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
-use crate::node::endpoint::FIRST_PORT;
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
+
+/// The first port that nodes use by default, as in the original Python program.
+pub const FIRST_PORT: u16 = 9900;
 
 /// The number of ports that are probed, starting at [`FIRST_PORT`].
 pub const PORTS: u16 = 10;

@@ -12,11 +12,11 @@ use crate::diststore::{NodeStats, Phase, TStoreSyncClient};
 use crate::hashing::hash_ring::HashRing;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Gossip, Status, Tags};
+use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{zone_of, zones};
 use crate::protocol::types::unix_millis;
 use crate::rpc::dialer::Dialer;
 use crate::status::calls::{PARALLEL, call};
-use crate::store::table::COUNTED;
 use crate::sys::{Instant, thread};
 
 /// The pause between the two queries that measure the speed of a rebalance.

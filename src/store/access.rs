@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::rebalance::ReadRoute;
 use super::store::Store;
-use super::table::STRIPES;
 use super::writing::writer::Written;
 use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -15,6 +14,7 @@ use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, Lifetime, Terms, WriteRequest};
 use crate::protocol::scan::network_scan::NetworkScan;
+use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::{call_deadline, in_millis};
 use crate::protocol::versions::{Entry, Value};
 

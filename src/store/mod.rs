@@ -45,8 +45,8 @@
 //! | `placement`, `versions`, `limits` | Define the replicas of a key, entries with their versions, and size limits. |
 
 pub(crate) mod access;
-pub(crate) mod client_reads;
-pub(crate) mod cluster;
+mod client_reads;
+mod cluster;
 #[doc(hidden)]
 pub mod consensus;
 #[doc(hidden)]
@@ -64,6 +64,8 @@ pub mod rebalance;
 mod rebalance_driver;
 mod released_paths;
 mod replica_reads;
+#[doc(hidden)]
+pub mod replicated_write;
 #[doc(hidden)]
 pub mod replication;
 mod restart;
@@ -92,7 +94,9 @@ pub use {
 
 /// Serves a store over Thrift.
 pub mod handler {
-    pub use super::thrift_port::{SERVICE, StoreHandler};
+    pub use super::thrift_port::StoreHandler;
+    #[doc(inline)]
+    pub use crate::protocol::SERVICE;
 }
 
 #[doc(hidden)]

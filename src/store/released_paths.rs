@@ -9,7 +9,7 @@ pub use super::replication::key_writes;
 pub use crate::protocol::primary_clocks;
 pub use crate::protocol::scan as reading;
 pub use crate::protocol::scan::{list, network_scan};
-pub use crate::protocol::{features, placement, request, types, updates, versions, wire};
+pub use crate::protocol::{features, placement, types, updates, versions};
 
 /// The old name of `dedup`.
 pub mod once {
@@ -41,4 +41,16 @@ pub mod unfinished_copies {
         PendingEntry as UnfinishedCopy, PendingFromPrimary as Copies,
         PendingWrites as UnfinishedCopies, *,
     };
+}
+
+/// What is now `protocol::request` and `replicated_write`.
+pub mod request {
+    pub use crate::protocol::request::*;
+    pub use crate::store::replicated_write::*;
+}
+
+/// What is now `protocol::wire` and `peer_wire`.
+pub mod wire {
+    pub use crate::protocol::wire::*;
+    pub use crate::store::peer_wire::*;
 }

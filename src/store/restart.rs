@@ -27,15 +27,16 @@ use super::durable::row::{Change, Stored};
 use super::partitions::guard::PartitionGuard;
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
 use super::storage::Storage;
-use super::table::{STRIPES, Table};
+use super::table::Table;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::protocol::placement::{Key, Placement};
-use crate::protocol::request::Sum;
+use crate::protocol::stripes::STRIPES;
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::written_at;
+use crate::store::replicated_write::Sum;
 use crate::sys::{Instant, random_bits};
 
 /// The maximum age, in milliseconds, of a write whose id is recovered from disk. The ids are needed to

@@ -38,9 +38,9 @@ use crate::diststore::KeyPage;
 use crate::node::Node;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::request::{Terms, WriteOutcome};
-use crate::protocol::scan::list::Lister;
 use crate::protocol::types::{Mutation, Refusal, call_deadline};
 use crate::protocol::versions::Entry;
+use crate::store::client_reads::lister::Lister;
 
 /// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
 /// other nodes.

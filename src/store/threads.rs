@@ -12,9 +12,9 @@ use super::rebalance_driver::sweeper::LastSweep;
 use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
-use super::table::Cursor;
 use crate::base::error::Error;
 use crate::protocol::placement::NodeId;
+use crate::protocol::stripes::Cursor;
 use crate::sys::{Mutex, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.

@@ -19,7 +19,7 @@ use thrifty_p2p::locator::{
     NetworkTime, Status, TBaseSyncClient, TLocatorSyncClient, TimeSource,
 };
 use thrifty_p2p::protocol::placement;
-use thrifty_p2p::store::table::stripe_of;
+use thrifty_p2p::protocol::stripes::stripe_of;
 
 /// A name and an input.
 type Seed = (String, Vec<u8>);

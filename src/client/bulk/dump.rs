@@ -16,8 +16,8 @@ use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
 use crate::hashing::hash_ring::point;
 use crate::protocol::scan::network_scan::Chunk;
-use crate::store::client_reads::scan::size;
-use crate::store::table::STRIPES;
+use crate::protocol::scan::pages::size;
+use crate::protocol::stripes::STRIPES;
 
 /// The most bytes of pairs with a prefix that a dump sorts in memory.
 const MAX_SORTED: usize = 32 * 1024 * 1024;

@@ -21,10 +21,10 @@ use crate::client::ring::RingClient;
 use crate::membership::Tags;
 use crate::node::Node;
 use crate::node::endpoint::{BindOptions, FIRST_PORT};
+use crate::protocol::SERVICE;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::discover::{all_peers, check_peer, find_peer_of_kind};
 use crate::rpc::tls::identity::Identity;
-use crate::store::thrift_port::SERVICE;
 use crate::sys::thread;
 
 /// The service type of every location node.

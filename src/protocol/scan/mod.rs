@@ -6,4 +6,5 @@
 
 pub mod list;
 pub mod network_scan;
+pub(crate) mod pages;
 pub(crate) mod sorted_scan;

@@ -21,9 +21,9 @@ use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
 use crate::protocol::placement::{Key, Placement};
+use crate::protocol::scan::pages::yield_to_clients;
+use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::types::Client;
-use crate::store::cluster::throttle::yield_to_clients;
-use crate::store::table::{Cursor, STRIPES, stripe_of};
 use crate::sys::{Instant, processor_time, thread};
 
 /// How long a command waits for the cluster to settle, so that the next chunk can be read.

@@ -9,10 +9,10 @@
 use super::network_scan::{Members, Network};
 use crate::base::error::Error;
 use crate::diststore::{KeyRange, ListedKey, SortedKeys, TStoreSyncClient};
+use crate::protocol::scan::pages::SMALL_PAGE;
+use crate::protocol::scan::pages::size;
+use crate::protocol::scan::pages::yield_to_clients;
 use crate::protocol::types::Client;
-use crate::store::client_reads::scan::size;
-use crate::store::cluster::throttle::yield_to_clients;
-use crate::store::table::SMALL_PAGE;
 use crate::sys::{Instant, processor_time};
 
 /// A member is asked for its equal share of the keys, a quarter more, and this many more. The shares of a short

@@ -10,13 +10,12 @@ use crate::base::location::Location;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire};
 use crate::locator;
-use crate::protocol::limits::StoreLimits;
 use crate::protocol::placement::{Key, NodeId, Placement};
-use crate::protocol::versions::{Entry, Value, is_valid};
-use crate::store::table::{Cursor, Page, STRIPES, stripe_of};
+use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
+use crate::protocol::versions::{Entry, Value};
 
 pub use self::updates::{from_update, has_updates, to_updates};
-pub use self::writes::{from_copy, from_request, to_copy, to_requests};
+pub use self::writes::{from_request, to_requests};
 
 /// The maximum total number of members in the placements of one message: 128 placements of 128 members. The
 /// limit bounds memory, because each member of a placement has 120 ring points, which take a kilobyte.
@@ -97,28 +96,6 @@ impl TryFrom<wire::Cursor> for Cursor {
     }
 }
 
-/// Encodes a key and its entry for another node.
-pub fn to_key_value(key: Vec<u8>, entry: &Entry) -> wire::KeyValue {
-    let value = entry.value.as_ref().map(|value| value.to_vec());
-    wire::KeyValue::new(key, value, entry.version, entry.expires_at())
-}
-
-/// Decodes a key and its entry, as sent by another node.
-///
-/// # Errors
-/// Fails if the key is missing or too long, or if the version is invalid.
-pub fn from_key_value(pair: wire::KeyValue) -> Result<(Vec<u8>, Entry), DecodeError> {
-    let version = pair.version.unwrap_or(0);
-    if !is_valid(version) {
-        return Err(format!("{version} is not a valid version"));
-    }
-    let key = pair.key.ok_or("received a key-value pair without a key")?;
-    StoreLimits::default().check(key.len(), 0, 0, 0)?;
-    let value = pair.value.map(|value| Value::of(&key, &value));
-    let value = value.map(|value| value.until(pair.expires_at));
-    Ok((key, Entry { version, value }))
-}
-
 /// Encodes the result of a read.
 pub fn to_read_result(held: Option<Entry>) -> wire::ReadResult {
     let version = held.as_ref().map_or(0, |entry| entry.version);
@@ -133,47 +110,4 @@ pub fn from_read_result(result: wire::ReadResult) -> Option<Entry> {
     let value = result.value.map(Value::from);
     let value = value.map(|value| value.until(result.expires_at));
     Some(Entry { version, value })
-}
-
-fn to_buckets(buckets: Vec<usize>) -> Vec<i32> {
-    buckets.into_iter().map(|bucket| bucket as i32).collect()
-}
-
-fn from_buckets(buckets: Vec<i32>) -> Vec<usize> {
-    let buckets = buckets.into_iter();
-    buckets
-        .filter_map(|bucket| bucket.try_into().ok())
-        .collect()
-}
-
-impl From<Page> for wire::Page {
-    fn from(page: Page) -> wire::Page {
-        let entries = page.entries.into_iter();
-        let pairs: Vec<_> = entries
-            .map(|(key, entry)| to_key_value(key, &entry))
-            .collect();
-        wire::Page {
-            pairs: Some(pairs),
-            next_page: page.next.as_ref().map(Into::into),
-            busy: Some(false),
-            same: Some(to_buckets(page.same)),
-            same_in_range: page.same_in_range.map(to_buckets),
-        }
-    }
-}
-
-/// Decodes a page that another node sent.
-///
-/// # Errors
-/// Fails if the cursor or one of the key-value pairs is malformed.
-pub fn from_page(page: wire::Page) -> Result<Page, DecodeError> {
-    let pairs = page.pairs.unwrap_or_default().into_iter();
-    let entries = pairs.map(from_key_value);
-    Ok(Page {
-        entries: entries.collect::<Result<_, _>>()?,
-        unfinished: Vec::new(),
-        same: from_buckets(page.same.unwrap_or_default()),
-        same_in_range: page.same_in_range.map(from_buckets),
-        next: page.next_page.map(Cursor::try_from).transpose()?,
-    })
 }

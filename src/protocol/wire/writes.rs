@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::{DecodeError, from_key_value};
+use super::DecodeError;
 use crate::base::refusal::StoreError;
 use crate::diststore as wire;
 use crate::protocol::request::{
-    Condition, Executed, Lifetime, PendingWrite, SentTo, Sum, WriteId, WriteIds, WriteOutcome,
-    WriteReply, WriteRequest,
+    Condition, Executed, Lifetime, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply,
+    WriteRequest,
 };
 use crate::protocol::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED};
 use crate::protocol::versions::Value;
@@ -147,52 +147,4 @@ impl From<wire::WriteResult> for WriteReply {
             }
         }
     }
-}
-
-/// Encodes a pending write for one of the key's replicas.
-pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
-    let encode = |sum: &Sum| wire::Sum::new(wire::WriteId::from(sum.id), sum.number);
-    wire::Copy {
-        key: Some(key),
-        value: write.entry.value.as_ref().map(|value| value.to_vec()),
-        version: Some(write.entry.version),
-        sequence: Some(write.sequence),
-        id: write.id.map(Into::into),
-        existed: Some(write.outcome.existed),
-        is_undo: Some(write.outcome.is_undone),
-        must_keep: Some(write.must_keep),
-        differs: Some(write.outcome.is_unmet),
-        expires_at: write.entry.expires_at(),
-        replaces: write.replaces,
-        sums: (!write.sums.is_empty()).then(|| write.sums.iter().map(encode).collect()),
-    }
-}
-
-/// Decodes a replicated write and its key.
-///
-/// # Errors
-/// Fails if the key is missing or too long, or if the version is invalid.
-pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
-    let pair = wire::KeyValue::new(copy.key, copy.value, copy.version, copy.expires_at);
-    let (key, entry) = from_key_value(pair)?;
-    let outcome = WriteOutcome {
-        version: entry.version,
-        existed: copy.existed.unwrap_or(false),
-        is_undone: copy.is_undo.unwrap_or(false),
-        is_unmet: copy.differs.unwrap_or(false),
-    };
-    let decode = |sum: wire::Sum| Sum {
-        id: sum.id.unwrap_or_default().into(),
-        number: sum.number.unwrap_or(0),
-    };
-    let write = PendingWrite {
-        sums: copy.sums.into_iter().flatten().map(decode).collect(),
-        id: copy.id.map(WriteId::from),
-        sequence: copy.sequence.unwrap_or(0),
-        entry,
-        replaces: copy.replaces,
-        outcome,
-        must_keep: copy.must_keep.unwrap_or(false),
-    };
-    Ok((key, write))
 }

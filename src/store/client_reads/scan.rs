@@ -8,6 +8,9 @@ use std::sync::Arc;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyRange, ListedKey, ScannedKeys, SortedKeys};
 use crate::protocol::placement::Key;
+use crate::protocol::scan::pages::OVERHEAD;
+use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::refused;
@@ -17,12 +20,9 @@ use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::storage::Storage;
-use crate::store::table::{Cursor, PAGE, Row, SMALL_PAGE, STRIPES, Span};
+use crate::store::table::{Row, Span};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
-
-/// The number of bytes that a listed key takes in a page in addition to the key and the value.
-pub(crate) const OVERHEAD: usize = 40;
 
 /// Answers `scan` and `scan_sorted` calls. Shared between threads.
 pub(crate) struct Scanner {
@@ -194,11 +194,6 @@ impl Scanner {
         self.guard.hidden.check_all_keys().map_err(String::from)?;
         Ok(routing)
     }
-}
-
-/// Returns the number of bytes that a listed key takes in a page.
-pub(crate) fn size(listed: &ListedKey) -> usize {
-    listed.key.len() + listed.value.as_ref().map_or(0, Vec::len) + OVERHEAD
 }
 
 fn span_of(range: &KeyRange) -> Span<'_> {

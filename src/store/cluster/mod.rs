@@ -7,7 +7,7 @@
 //!
 //! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
 
-pub(crate) mod peers;
-pub(crate) mod throttle;
-pub(crate) mod view;
-pub(crate) mod watchdog;
+pub(super) mod peers;
+pub(super) mod throttle;
+pub(super) mod view;
+pub(super) mod watchdog;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::store::table::Page;
-use crate::sys::{Instant, Mutex, processor_time, thread};
+use crate::sys::{Instant, Mutex};
 
 /// Calls are counted over windows of this length.
 const WINDOW: Duration = Duration::from_millis(100);
@@ -17,23 +17,11 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// makes far more calls than this, and a few people running commands by hand make fewer.
 const BUSY_CALLS: u64 = 20;
 
-/// While clients keep nodes busy, a thread pauses after each page of keys for this multiple of the CPU time
-/// that it spent on the page. The sending node works about as long, so a transfer uses a sixteenth of a core.
-const PAUSE_PER_WORK: u32 = 30;
-
 /// A page with fewer bytes than this puts no noticeable load on a link or a disk.
 const LARGE_PAGE: usize = 32 * 1024;
 
 /// A node counts as transferring keys for this long after it has sent or received a large page.
 const TRANSFER_TIME: Duration = Duration::from_secs(4);
-
-/// Pauses after a page of keys, to leave the CPU to clients. `before` is this thread's CPU time before the page.
-///
-/// The pause is based on CPU time and not on elapsed time. On a busy host a thread spends most of its time
-/// waiting, and counting that time would make the pauses far too long.
-pub(crate) fn yield_to_clients(before: Duration) {
-    thread::sleep(processor_time().saturating_sub(before) * PAUSE_PER_WORK);
-}
 
 /// Counts client calls, whether they were made to this node directly or forwarded by another node.
 #[derive(Default)]

@@ -35,12 +35,13 @@ use crate::base::parallel::parallel_map;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::{Key, NodeId};
-use crate::protocol::request::{Executed, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::protocol::request::{Executed, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::protocol::versions::writer_of;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::replica_reads::Lookup;
+use crate::store::replicated_write::Sum;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 

@@ -17,9 +17,10 @@ use std::ops::Range;
 use super::deduplicator::Deduplicator;
 use super::result_cache::WriteStatus;
 use crate::protocol::placement::Key;
-use crate::protocol::request::{WriteId, WriteOutcome, ids_of};
+use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::protocol::versions::{undo_of, writer_of, written_at};
+use crate::store::replicated_write::ids_of;
 use crate::store::storage::pending_writes::PendingEntry;
 
 /// A range of versions of one key whose writes never take effect, because the key's primary wrote a later

@@ -7,8 +7,9 @@
 
 use std::collections::HashMap;
 
-use crate::protocol::request::{Sum, WriteId};
+use crate::protocol::request::WriteId;
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
+use crate::store::replicated_write::Sum;
 use crate::sys::{Mutex, MutexGuard};
 
 /// The number of separately locked parts of the cache.

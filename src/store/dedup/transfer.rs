@@ -22,9 +22,10 @@ use super::deduplicator::Deduplicator;
 use super::result_cache::{CachedResult, END, ResultPage};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::{Key, NodeId};
-use crate::protocol::request::{Sum, WriteId, WriteOutcome};
+use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::store::rebalance::Pull;
+use crate::store::replicated_write::Sum;
 
 impl Deduplicator {
     /// Copies the results of recent writes from `source`. The caller has already copied its keys from there.

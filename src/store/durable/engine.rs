@@ -28,7 +28,7 @@ use super::room::Room;
 use super::row::{Change, Stored, decode};
 use super::waste::{Activity, Footprint, Reviews};
 use crate::base::parallel::parallel_map;
-use crate::store::table::STRIPES;
+use crate::protocol::stripes::STRIPES;
 use crate::sys::{Instant, Mutex, free_bytes, is_out_of_space};
 
 /// The size limit of the memtable, in bytes. The memtable holds the changes that are on disk only in the journal.

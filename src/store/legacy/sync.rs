@@ -12,11 +12,11 @@ use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::Key;
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::types::Client;
 use crate::protocol::versions::{Entry, written_at};
 use crate::rpc::dialer::Timeouts;
 use crate::store::rebalance::Phase;
-use crate::store::table::{Cursor, STRIPES};
 use crate::sys::Instant;
 
 /// The time between two rounds of syncing the legacy nodes.

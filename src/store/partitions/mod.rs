@@ -11,8 +11,8 @@
 //! In both modes, `guard` refuses the calls that this node may not serve, and `hidden_keys` recognizes the keys that
 //! absent members may hold. This module depends on `cluster`.
 
-pub(crate) mod confirmations;
-pub(crate) mod guard;
-pub(crate) mod hidden_keys;
+pub(super) mod confirmations;
+pub(super) mod guard;
+pub(super) mod hidden_keys;
 pub mod losses;
 pub mod quorum;

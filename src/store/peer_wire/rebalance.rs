@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use crate::diststore as wire;
 use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES, members};
 use crate::store::rebalance::{
     Gap, Phase, PlacementHistory, Pull, RebalanceStatus, Restored, Saved,
 };
-use crate::store::table::{BUCKETS, Cursor, Digests, STRIPES};
+use crate::store::table::{BUCKETS, Digests};
 
 /// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
 const MAX_SAVED_NODES: usize = 1_000;

@@ -11,7 +11,7 @@ use super::saved::{DiskState, Restored};
 use super::ticket::WriteCounter;
 use crate::base::location::Location;
 use crate::protocol::placement::{NodeId, Placement};
-use crate::store::table::Cursor;
+use crate::protocol::stripes::Cursor;
 
 /// The replication factor that a cluster uses unless a node requires a different value.
 pub const DEFAULT_REPLICAS: usize = 3;

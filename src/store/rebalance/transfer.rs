@@ -12,7 +12,8 @@ use std::sync::Arc;
 use super::progress::Phase;
 use super::state::{AttemptId, Rebalance};
 use crate::protocol::placement::{Key, NodeId, Placement};
-use crate::store::table::{Cursor, Digests};
+use crate::protocol::stripes::Cursor;
+use crate::store::table::Digests;
 
 /// A node's request for one page of the keys that it must store. The requesting node is called the puller.
 #[derive(Debug, Clone, PartialEq, Eq)]

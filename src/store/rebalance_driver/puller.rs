@@ -18,16 +18,18 @@ use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::{Key, NodeId};
-use crate::protocol::wire::from_page;
+use crate::protocol::scan::pages::yield_to_clients;
+use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::peers::Peers;
-use crate::store::cluster::throttle::{Throttle, yield_to_clients};
+use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::partitions::losses::PartitionLosses;
+use crate::store::peer_wire::from_page;
 use crate::store::rebalance::Pull;
 use crate::store::storage::Storage;
-use crate::store::table::{BUCKETS, Page, STRIPES};
+use crate::store::table::{BUCKETS, Page};
 use crate::sys::{Instant, processor_time};
 
 /// The pause before a page is requested again after the disk had no space for it.

@@ -7,12 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::diststore as wire;
 use crate::protocol::placement::Key;
+use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
+use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::Pull;
 use crate::store::replica_reads::Lookup;
 use crate::store::storage::Storage;
-use crate::store::table::{BUCKETS, Digests, PAGE, SMALL_PAGE, STRIPES, bucket_at};
+use crate::store::table::{BUCKETS, Digests, bucket_at};
 use crate::sys::Instant;
 
 /// The minimum size of a table, in bytes, for which it is compared one stripe at a time with a node of an older

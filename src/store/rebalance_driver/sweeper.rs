@@ -14,13 +14,14 @@ use log::{debug, info};
 
 use crate::base::plural::counted;
 use crate::protocol::placement::Key;
+use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::view::View;
 use crate::store::durable::row::Change;
 use crate::store::legacy::LegacyNodes;
 use crate::store::replica_reads::Lookup;
 use crate::store::replication::receiver::ReplicaReceiver;
 use crate::store::storage::Storage;
-use crate::store::table::{STRIPES, Tombstone};
+use crate::store::table::Tombstone;
 use crate::sys::Instant;
 
 /// How long the sweeper drops nothing after a write has arrived from a primary with a different placement.

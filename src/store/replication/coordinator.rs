@@ -17,7 +17,7 @@ use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
 use crate::protocol::placement::NodeId;
-use crate::protocol::request::{PendingWrite, WriteReply};
+use crate::protocol::request::WriteReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -25,6 +25,7 @@ use crate::store::durable::committer::Receipt;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::Routing;
+use crate::store::replicated_write::PendingWrite;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 

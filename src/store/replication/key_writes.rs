@@ -43,9 +43,10 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes, NodeId};
-use crate::protocol::request::{PendingWrite, Sum, WriteId, WriteOutcome};
+use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::{Entry, undo_of};
 use crate::store::rebalance::{Routing, WriteTicket};
+use crate::store::replicated_write::{PendingWrite, Sum};
 use crate::store::storage::pending_writes::PendingEntry;
 
 /// The reason for refusing a conditional write that raced with a write by another node.

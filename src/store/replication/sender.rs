@@ -10,12 +10,13 @@ use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::NodeId;
-use crate::protocol::request::PendingWrite;
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::versions::Entry;
-use crate::protocol::wire::{from_read_result, to_copy};
+use crate::protocol::wire::from_read_result;
 use crate::rpc::fanout::call_all;
 use crate::store::cluster::peers::Peers;
+use crate::store::peer_wire::to_copy;
+use crate::store::replicated_write::PendingWrite;
 
 /// The maximum size of the writes in one message, in bytes, unless a single write is larger. At this size the
 /// fixed cost of a call is small compared with the data, and the call still completes quickly.

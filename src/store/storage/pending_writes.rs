@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::protocol::placement::{Key, NodeId};
-use crate::protocol::request::{Sum, WriteId, WriteOutcome};
+use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::Entry;
+use crate::store::replicated_write::Sum;
 use crate::store::table::Held;
 use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 
@@ -30,7 +31,7 @@ pub struct PendingEntry {
     /// The version of the write.
     pub version: i64,
     /// The version that the write replaces, if the write depends on the previous entry. See
-    /// [`PendingWrite`](crate::protocol::request::PendingWrite).
+    /// [`PendingWrite`](crate::store::replicated_write::PendingWrite).
     pub replaces: Option<i64>,
     /// The id of the write, if it is known.
     pub id: Option<WriteId>,

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Cursor, LOCKED_SCAN, Row, Table};
+use super::{LOCKED_SCAN, Row, Table};
 use crate::protocol::placement::Key;
+use crate::protocol::stripes::Cursor;
 use crate::protocol::versions::Entry;
 
 /// The number of buckets per stripe. A bucket is a range of points whose contents two nodes compare by digest.

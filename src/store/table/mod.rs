@@ -29,45 +29,23 @@ use std::sync::atomic::Ordering::Relaxed;
 use self::chunks::Slot;
 use self::row::OVERHEAD;
 use self::stripe::Stripe;
+use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::Key;
 use crate::protocol::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
 
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub use self::pages::Page;
-pub(crate) use self::pages::{PAGE, SMALL_PAGE};
 pub use self::row::Tombstone;
 pub(crate) use self::row::{Row, Usage};
 pub(crate) use self::sorted::Span;
-
-/// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
-/// small.
-pub const STRIPES: usize = 256;
-
-/// Up to this many keys are counted exactly. In a larger table, the count is estimated.
-pub(crate) const COUNTED: usize = 50_000;
+pub use crate::protocol::stripes::{Cursor, STRIPES, stripe_at, stripe_of};
 
 /// The number of points sampled per stripe to estimate a count.
 const PROBES: usize = 64;
 
 /// The maximum number of keys scanned while a stripe is locked.
 const LOCKED_SCAN: usize = 512;
-
-/// The position at which a scan of the table resumes.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Cursor {
-    /// The stripe to scan next.
-    pub stripe: usize,
-    /// The last key scanned in that stripe, or `None` to start at its beginning.
-    pub after: Option<Vec<u8>>,
-}
-
-impl Cursor {
-    /// Returns a value that orders cursors: a cursor further along in the table compares as greater.
-    pub fn place(&self) -> (usize, Option<Key<'_>>) {
-        (self.stripe, self.after.as_deref().map(Key::new))
-    }
-}
 
 /// A key's entry in the table, and whether it is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -407,16 +385,6 @@ fn rows_after<'a>(rows: &'a Stripe, key: Option<&'a [u8]>) -> impl Iterator<Item
     let first = key.map_or(Key { point, bytes }, Key::new);
     rows.by_point_from(first)
         .skip_while(move |row| Some(row.key().bytes) == key)
-}
-
-/// Returns the stripe of a key, from 0 to [`STRIPES`] - 1.
-pub fn stripe_of(key: Key<'_>) -> usize {
-    stripe_at(key.point)
-}
-
-/// Returns the stripe that contains `point`.
-pub fn stripe_at(point: u32) -> usize {
-    (point >> 24) as usize
 }
 
 /// Returns the range of points that a stripe covers.

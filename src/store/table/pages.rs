@@ -3,15 +3,10 @@
 use std::ops::RangeInclusive;
 
 use super::row::Row;
-use super::{BUCKETS, Cursor, STRIPES, Table, bucket_at};
+use super::{BUCKETS, Table, bucket_at};
 use crate::protocol::placement::Key;
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::versions::Entry;
-
-/// The maximum size of one page for another node or a client, in bytes.
-pub(crate) const PAGE: usize = 1024 * 1024;
-
-/// The page size while the sending node is busy with clients. Copying such a page takes about a millisecond.
-pub(crate) const SMALL_PAGE: usize = 128 * 1024;
 
 /// The maximum number of keys scanned for one page, which bounds the time that a page takes.
 pub(super) const SCAN_LIMIT: usize = 50_000;

@@ -7,7 +7,8 @@
 
 use super::pages::SCAN_LIMIT;
 use super::row::Row;
-use super::{LOCKED_SCAN, STRIPES, Table};
+use super::{LOCKED_SCAN, Table};
+use crate::protocol::stripes::STRIPES;
 use crate::protocol::versions::{Entry, Value};
 
 /// The number of rows that the first round reads from each stripe. That is enough for a few hundred keys. Each

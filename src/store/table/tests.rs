@@ -7,6 +7,7 @@ use super::row::OVERHEAD;
 use super::*;
 use crate::base::location::Location;
 use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::scan::pages::PAGE;
 use crate::protocol::versions::Value;
 
 fn entry(version: i64, value: &str) -> Entry {

@@ -20,6 +20,7 @@ use crate::diststore::{StoreSyncClient, TStoreSyncClient};
 use crate::membership::{Event, EventKind};
 use crate::node::endpoint::Endpoint;
 use crate::node::{Node, Vitals};
+use crate::protocol::SERVICE;
 use crate::protocol::placement::NodeId;
 use crate::rpc::dispatch::FastPath;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
@@ -27,14 +28,6 @@ use crate::service::http::Source;
 use crate::store::rebalance_driver::handoff::leave_and_hand_off;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
-
-/// The store's service type. It also identifies version 1 of the protocol between nodes.
-///
-/// The protocol can be extended with optional fields, and with new methods as long as callers cope with peers
-/// that lack them ([`Error::is_unknown_method`]). A change that older nodes cannot ignore needs a new service
-/// type, `diststore.Store.v2`. All released nodes refuse to join a cluster of that type, so a cluster may
-/// switch to it only after its last older node has left.
-pub const SERVICE: &str = "diststore.Store";
 
 /// The Thrift handler of a store node. Cloning it is cheap, and all clones share the same store.
 #[derive(Clone)]

@@ -23,11 +23,13 @@ use super::writer::Writer;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, WriteRequest};
+use crate::protocol::scan::pages::PAGE;
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::types::call_deadline;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
-use crate::store::table::{Cursor, PAGE, Row, STRIPES};
+use crate::store::table::Row;
 use crate::sys::Instant;
 
 /// The pause between two pages of the scan, unless many values have expired.

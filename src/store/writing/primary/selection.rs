@@ -14,9 +14,10 @@ use super::batch::{LockedKey, WriteBatch};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
-use crate::protocol::request::{Condition, Sum, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::protocol::request::{Condition, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::Entry;
+use crate::store::replicated_write::Sum;
 
 /// What the primary replicates for one key.
 pub(super) enum Selection {

@@ -1,0 +1,112 @@
+//! `Lister`: collects a page of keys from all members, on behalf of a client.
+
+use std::sync::Arc;
+
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::diststore::KeyPage;
+use crate::protocol::features::Feature;
+use crate::protocol::placement::Placement;
+use crate::protocol::scan::list::{PageLimits, list};
+use crate::protocol::scan::network_scan::Network;
+use crate::protocol::types::{Client, call_deadline};
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::partitions::guard::PartitionGuard;
+use crate::sys::{Instant, Mutex};
+
+/// The maximum number of keys in a page that a node returns. It equals the longest list that a message may have.
+const MAX_PAGE_KEYS: usize = 65_536;
+
+/// The maximum size of the keys in a page that a node returns, in bytes.
+const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
+
+/// Pages with up to this many keys are cheap, so a node builds any number of them at the same time.
+const SMALL_PAGE_KEYS: usize = 1_000;
+
+/// Lists the keys of the whole cluster for clients that talk to only one node. Shared between threads.
+pub(crate) struct Lister {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    guard: Arc<PartitionGuard>,
+    /// Held while a large page is collected from all members, so that this node builds one at a time. It guards
+    /// no data, and no other kind of request takes it.
+    listing: Mutex<()>,
+}
+
+impl Lister {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, guard: &Arc<PartitionGuard>) -> Lister {
+        Lister {
+            view: view.clone(),
+            peers: peers.clone(),
+            guard: guard.clone(),
+            listing: Mutex::default(),
+        }
+    }
+
+    /// Returns true if all members can list keys without scanning all of them.
+    pub fn has_index(&self) -> bool {
+        self.view.require(Feature::KeyIndex).is_ok()
+    }
+
+    /// Returns a page of at most `limit` keys that start with `prefix`, beginning at `cursor`. Blocks for about
+    /// ten seconds at most.
+    ///
+    /// # Errors
+    /// Fails if `limit` is not positive, if this node may not serve clients, if another listing on this node
+    /// takes too long, or if the members cannot be scanned in time.
+    pub fn list_keys(
+        &self,
+        prefix: &[u8],
+        cursor: &[u8],
+        limit: i32,
+    ) -> Result<KeyPage, StoreError> {
+        self.guard.admit_call()?;
+        let max_keys = usize::try_from(limit).unwrap_or(0).min(MAX_PAGE_KEYS);
+        if max_keys == 0 {
+            return Err(RefusalKind::Invalid
+                .because(format!("the page limit is {limit}; it must be at least 1")));
+        }
+        let deadline = call_deadline();
+        let page_of = |max_keys| {
+            let limits = PageLimits::new(max_keys, MAX_PAGE_BYTES);
+            list(self, (prefix, cursor), limits, || deadline)
+                .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
+        };
+        let has_index = self.has_index();
+        if max_keys <= SMALL_PAGE_KEYS && has_index {
+            return page_of(max_keys);
+        }
+        if let Some(_permit) = self.listing.try_lock() {
+            return page_of(max_keys);
+        }
+        // Callers often ask for a large page although few keys match. They need not wait for another listing.
+        if has_index {
+            let small = page_of(SMALL_PAGE_KEYS)?;
+            if small.cursor.is_none() {
+                return Ok(small);
+            }
+        }
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let Some(_permit) = self.listing.try_lock_for(time_left) else {
+            let reason = "this node is busy with another listing; try again";
+            return Err(RefusalKind::Unavailable.because(reason));
+        };
+        page_of(max_keys)
+    }
+}
+
+impl Network for Lister {
+    fn placement(&self) -> Placement {
+        Placement::clone(self.view.routing().current())
+    }
+
+    fn call<T>(
+        &self,
+        member: &Location,
+        body: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
+        self.peers.ask(member, body)
+    }
+}

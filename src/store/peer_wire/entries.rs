@@ -1,0 +1,123 @@
+//! Encodes and decodes the entries that nodes send each other: replicated writes, and pages of keys.
+
+use crate::diststore as wire;
+use crate::protocol::limits::StoreLimits;
+use crate::protocol::request::{WriteId, WriteOutcome};
+use crate::protocol::stripes::Cursor;
+use crate::protocol::versions::{Entry, Value, is_valid};
+use crate::protocol::wire::DecodeError;
+use crate::store::replicated_write::{PendingWrite, Sum};
+use crate::store::table::Page;
+
+/// Encodes a key and its entry for another node.
+pub fn to_key_value(key: Vec<u8>, entry: &Entry) -> wire::KeyValue {
+    let value = entry.value.as_ref().map(|value| value.to_vec());
+    wire::KeyValue::new(key, value, entry.version, entry.expires_at())
+}
+
+/// Decodes a key and its entry, as sent by another node.
+///
+/// # Errors
+/// Fails if the key is missing or too long, or if the version is invalid.
+pub fn from_key_value(pair: wire::KeyValue) -> Result<(Vec<u8>, Entry), DecodeError> {
+    let version = pair.version.unwrap_or(0);
+    if !is_valid(version) {
+        return Err(format!("{version} is not a valid version"));
+    }
+    let key = pair.key.ok_or("received a key-value pair without a key")?;
+    StoreLimits::default().check(key.len(), 0, 0, 0)?;
+    let value = pair.value.map(|value| Value::of(&key, &value));
+    let value = value.map(|value| value.until(pair.expires_at));
+    Ok((key, Entry { version, value }))
+}
+
+/// Encodes a pending write for one of the key's replicas.
+pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
+    let encode = |sum: &Sum| wire::Sum::new(wire::WriteId::from(sum.id), sum.number);
+    wire::Copy {
+        key: Some(key),
+        value: write.entry.value.as_ref().map(|value| value.to_vec()),
+        version: Some(write.entry.version),
+        sequence: Some(write.sequence),
+        id: write.id.map(Into::into),
+        existed: Some(write.outcome.existed),
+        is_undo: Some(write.outcome.is_undone),
+        must_keep: Some(write.must_keep),
+        differs: Some(write.outcome.is_unmet),
+        expires_at: write.entry.expires_at(),
+        replaces: write.replaces,
+        sums: (!write.sums.is_empty()).then(|| write.sums.iter().map(encode).collect()),
+    }
+}
+
+/// Decodes a replicated write and its key.
+///
+/// # Errors
+/// Fails if the key is missing or too long, or if the version is invalid.
+pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
+    let pair = wire::KeyValue::new(copy.key, copy.value, copy.version, copy.expires_at);
+    let (key, entry) = from_key_value(pair)?;
+    let outcome = WriteOutcome {
+        version: entry.version,
+        existed: copy.existed.unwrap_or(false),
+        is_undone: copy.is_undo.unwrap_or(false),
+        is_unmet: copy.differs.unwrap_or(false),
+    };
+    let decode = |sum: wire::Sum| Sum {
+        id: sum.id.unwrap_or_default().into(),
+        number: sum.number.unwrap_or(0),
+    };
+    let write = PendingWrite {
+        sums: copy.sums.into_iter().flatten().map(decode).collect(),
+        id: copy.id.map(WriteId::from),
+        sequence: copy.sequence.unwrap_or(0),
+        entry,
+        replaces: copy.replaces,
+        outcome,
+        must_keep: copy.must_keep.unwrap_or(false),
+    };
+    Ok((key, write))
+}
+
+fn to_buckets(buckets: Vec<usize>) -> Vec<i32> {
+    buckets.into_iter().map(|bucket| bucket as i32).collect()
+}
+
+fn from_buckets(buckets: Vec<i32>) -> Vec<usize> {
+    let buckets = buckets.into_iter();
+    buckets
+        .filter_map(|bucket| bucket.try_into().ok())
+        .collect()
+}
+
+impl From<Page> for wire::Page {
+    fn from(page: Page) -> wire::Page {
+        let entries = page.entries.into_iter();
+        let pairs: Vec<_> = entries
+            .map(|(key, entry)| to_key_value(key, &entry))
+            .collect();
+        wire::Page {
+            pairs: Some(pairs),
+            next_page: page.next.as_ref().map(Into::into),
+            busy: Some(false),
+            same: Some(to_buckets(page.same)),
+            same_in_range: page.same_in_range.map(to_buckets),
+        }
+    }
+}
+
+/// Decodes a page that another node sent.
+///
+/// # Errors
+/// Fails if the cursor or one of the key-value pairs is malformed.
+pub fn from_page(page: wire::Page) -> Result<Page, DecodeError> {
+    let pairs = page.pairs.unwrap_or_default().into_iter();
+    let entries = pairs.map(from_key_value);
+    Ok(Page {
+        entries: entries.collect::<Result<_, _>>()?,
+        unfinished: Vec::new(),
+        same: from_buckets(page.same.unwrap_or_default()),
+        same_in_range: page.same_in_range.map(from_buckets),
+        next: page.next_page.map(Cursor::try_from).transpose()?,
+    })
+}
