@@ -5,7 +5,7 @@ use std::cell::Cell;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{TStoreSyncClient, Write};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::primary_clocks::PrimaryClocks;
 use crate::protocol::request::{WriteReply, WriteRequest};
 use crate::protocol::types::Client;
@@ -83,8 +83,11 @@ fn send(
 }
 
 /// Fetches the node's clock unless a recent estimate exists. Returns the id under which `clock` stores it.
-fn ask_clock((client, clock): &mut NodeConnection, location: &Location) -> thrift::Result<NodeId> {
-    let node = NodeId::new(location.clone(), ANY_GENERATION);
+fn ask_clock(
+    (client, clock): &mut NodeConnection,
+    location: &Location,
+) -> thrift::Result<ProcessId> {
+    let node = ProcessId::new(location.clone(), ANY_GENERATION);
     if clock.is_needed(&node, Instant::now()) {
         let told = client.write_as_primary(Vec::new(), ANY_GENERATION)?.clock;
         clock.record(node.clone(), told.unwrap_or(0), Instant::now());

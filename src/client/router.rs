@@ -25,7 +25,7 @@ use crate::base::parallel::parallel_map;
 use crate::base::retry::{jittered, until_done};
 use crate::diststore::{ReadResult, StoreSyncClient, TStoreSyncClient};
 use crate::locator::TLocatorSyncClient;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::{
     CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, WAIT_TIMEOUTS, split_client, unix_millis,
 };
@@ -217,7 +217,7 @@ impl Router {
     }
 
     /// Returns the primary to call for `key`, or `None` if another node must forward the call.
-    pub fn primary(&self, key: Key<'_>, access: Access) -> Option<NodeId> {
+    pub fn primary(&self, key: Key<'_>, access: Access) -> Option<ProcessId> {
         match self.topology().target(key, access, &self.failed()) {
             Target::Primary(primary) => Some(primary.clone()),
             Target::Proxy(_) => None,

@@ -8,8 +8,8 @@ use crate::base::batches::{Batch, batches};
 use crate::base::location::Location;
 use crate::diststore as wire;
 use crate::membership::networks_fit;
-use crate::protocol::placement::{Key, NodeId, Placement};
-use crate::protocol::wire::node_ids;
+use crate::protocol::placement::{Key, Placement, ProcessId};
+use crate::protocol::wire::process_ids;
 
 /// The maximum size of the keys and values in one message, in bytes. A larger pair is sent on its own.
 pub const MAX_BATCH_SIZE: usize = 1024 * 1024;
@@ -50,7 +50,7 @@ pub enum Access {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Target<'a> {
     /// The process that is the primary of the key.
-    Primary(&'a NodeId),
+    Primary(&'a ProcessId),
     /// Any other node, which forwards the call to the primary.
     Proxy(&'a Location),
 }
@@ -85,8 +85,8 @@ impl Topology {
 
     /// Decodes the topology in a node's reply. `before` is the topology that it replaces.
     pub fn from_wire(reply: wire::Topology, before: &Topology) -> Topology {
-        let members = node_ids(reply.members);
-        let readers = node_ids(reply.read_members);
+        let members = process_ids(reply.members);
+        let readers = process_ids(reply.read_members);
         let mut nodes: Vec<Location> = members.iter().map(|node| node.location.clone()).collect();
         nodes.sort();
         if nodes.is_empty() {
@@ -194,7 +194,7 @@ impl Topology {
     ///
     /// A read goes to the key's primary in the read placement. If that process is missing from the current
     /// placement, it has left the cluster, and the read goes to the current primary instead.
-    fn primary(&self, key: Key<'_>, access: Access) -> Option<&NodeId> {
+    fn primary(&self, key: Key<'_>, access: Access) -> Option<&ProcessId> {
         if self.is_routed_by_nodes {
             return None;
         }

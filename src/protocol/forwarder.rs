@@ -10,7 +10,7 @@ use super::primary_clocks::PrimaryClocks;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::request::{SentTo, WriteReply, WriteRequest};
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::wire::{from_request, has_updates, to_updates};
@@ -49,7 +49,7 @@ struct RemotePrimaries {
 }
 
 /// Returns the primary to which an attempt is addressed.
-fn primary_of(attempt: &WriteRequest) -> &NodeId {
+fn primary_of(attempt: &WriteRequest) -> &ProcessId {
     match &attempt.sent_to {
         SentTo::Primary(primary) => primary,
         _ => unreachable!("a forwarded attempt must be addressed to a primary"),
@@ -78,7 +78,7 @@ impl WriteForwarder {
     pub fn new(
         pool: Arc<Pool<SplitStoreClient>>,
         on_failed: impl Fn(&Location, &Error) + Send + Sync + 'static,
-        execute_locally: impl Fn(&NodeId, &[WriteRequest], &dyn Fn()) -> Option<Vec<WriteReply>>
+        execute_locally: impl Fn(&ProcessId, &[WriteRequest], &dyn Fn()) -> Option<Vec<WriteReply>>
         + Send
         + Sync
         + 'static,
@@ -133,7 +133,7 @@ impl RemotePrimaries {
     /// Sends a batch of writes to `primary` and returns the replies. Returns an empty list if a call fails.
     fn write(
         &self,
-        primary: &NodeId,
+        primary: &ProcessId,
         writes: &[WriteRequest],
         on_sent: &dyn Fn(),
     ) -> Vec<WriteReply> {
@@ -157,7 +157,7 @@ impl RemotePrimaries {
     /// the reply. Returns None if the call fails.
     fn call(
         &self,
-        primary: &NodeId,
+        primary: &ProcessId,
         writes: &[WriteRequest],
         encode: impl Fn() -> Vec<wire::Write>,
         on_sent: &dyn Fn(),
@@ -191,7 +191,11 @@ impl RemotePrimaries {
 
     /// Returns the start time and the deadline of each write on the clock of `primary`. Returns None if that
     /// clock cannot be read.
-    fn convert_times(&self, primary: &NodeId, writes: &[WriteRequest]) -> Option<Vec<(i64, i64)>> {
+    fn convert_times(
+        &self,
+        primary: &ProcessId,
+        writes: &[WriteRequest],
+    ) -> Option<Vec<(i64, i64)>> {
         if self.clocks.is_needed(primary, Instant::now()) {
             // A call without writes does nothing except return the primary's clock.
             self.call(primary, &[], Vec::new, &|| ())?;

@@ -55,7 +55,7 @@ impl fmt::Display for Key<'_> {
 /// A node that restarts gets a new id, because it has lost the keys that it held in memory. A node that
 /// returns after being declared down also gets a new id, because it has missed writes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId {
+pub struct ProcessId {
     /// The address at which the process can be reached.
     pub location: Location,
     /// The incarnation number with which the process became a member.
@@ -65,10 +65,10 @@ pub struct NodeId {
     pub zone: Option<u32>,
 }
 
-impl NodeId {
+impl ProcessId {
     /// Creates the id of a process that has no zone.
-    pub fn new(location: Location, generation: i64) -> NodeId {
-        NodeId {
+    pub fn new(location: Location, generation: i64) -> ProcessId {
+        ProcessId {
             location,
             generation,
             zone: None,
@@ -82,7 +82,7 @@ impl NodeId {
     }
 }
 
-impl fmt::Display for NodeId {
+impl fmt::Display for ProcessId {
     /// Writes `location@generation`, followed by `@zone` in eight hexadecimal digits if there is a zone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.location, self.generation)?;
@@ -93,11 +93,11 @@ impl fmt::Display for NodeId {
     }
 }
 
-impl From<&Member> for NodeId {
-    fn from(member: &Member) -> NodeId {
-        NodeId {
+impl From<&Member> for ProcessId {
+    fn from(member: &Member) -> ProcessId {
+        ProcessId {
             zone: zone_of(&member.tags),
-            ..NodeId::new(member.location.clone(), member.generation)
+            ..ProcessId::new(member.location.clone(), member.generation)
         }
     }
 }
@@ -112,7 +112,7 @@ impl From<&Member> for NodeId {
 pub struct Placement {
     id: u64,
     /// The members, sorted by location like the nodes of the ring. `owners` refers to them by index.
-    members: Vec<NodeId>,
+    members: Vec<ProcessId>,
     ring: HashRing<Location>,
     /// The number of distinct zones. None if no member has a zone.
     zones: Option<usize>,
@@ -132,14 +132,14 @@ struct Owners {
 impl Placement {
     /// Creates the placement of the given members. If two processes have the same location, the last one
     /// wins.
-    pub fn new(members: impl IntoIterator<Item = NodeId>) -> Placement {
+    pub fn new(members: impl IntoIterator<Item = ProcessId>) -> Placement {
         let by_location = members
             .into_iter()
             .map(|node| (node.location.clone(), node));
-        let members: BTreeMap<Location, NodeId> = by_location.collect();
+        let members: BTreeMap<Location, ProcessId> = by_location.collect();
         let ring = members.keys().cloned().collect();
-        let members: Vec<NodeId> = members.into_values().collect();
-        let sum = |sum: u64, node: &NodeId| sum.wrapping_add(digest(node));
+        let members: Vec<ProcessId> = members.into_values().collect();
+        let sum = |sum: u64, node: &ProcessId| sum.wrapping_add(digest(node));
         Placement {
             id: members.iter().fold(0, sum),
             zones: zones(members.iter().map(|node| node.zone)),
@@ -158,12 +158,12 @@ impl Placement {
     }
 
     /// Returns the members, sorted by location.
-    pub fn members(&self) -> impl ExactSizeIterator<Item = &NodeId> {
+    pub fn members(&self) -> impl ExactSizeIterator<Item = &ProcessId> {
         self.members.iter()
     }
 
     /// Returns true if the process is a member. Both its location and its generation must match.
-    pub fn contains(&self, node: &NodeId) -> bool {
+    pub fn contains(&self, node: &ProcessId) -> bool {
         self.index_of(node).is_some()
     }
 
@@ -173,7 +173,7 @@ impl Placement {
     }
 
     /// Returns the primary of `key`, which is its first replica, or None if the placement is empty.
-    pub fn primary(&self, key: Key<'_>) -> Option<&NodeId> {
+    pub fn primary(&self, key: Key<'_>) -> Option<&ProcessId> {
         self.member_at(self.primary_location(key)?)
     }
 
@@ -183,29 +183,29 @@ impl Placement {
     }
 
     /// Returns the member at `location`, if there is one.
-    pub fn member_at(&self, location: &Location) -> Option<&NodeId> {
+    pub fn member_at(&self, location: &Location) -> Option<&ProcessId> {
         Some(&self.members[self.find(location)?])
     }
 
     /// Returns true if the process is the primary of `key`.
-    pub fn is_primary(&self, node: &NodeId, key: Key<'_>) -> bool {
+    pub fn is_primary(&self, node: &ProcessId, key: Key<'_>) -> bool {
         self.primary_location(key) == Some(&node.location) && self.contains(node)
     }
 
     /// Returns the replicas of `key`, starting with the primary. `replicas` is the replication factor.
-    pub fn owners(&self, key: Key<'_>, replicas: usize) -> impl Iterator<Item = &NodeId> {
+    pub fn owners(&self, key: Key<'_>, replicas: usize) -> impl Iterator<Item = &ProcessId> {
         let indexes = self.owner_indexes(key, replicas);
         (0..indexes.len()).map(move |nth| &self.members[usize::from(indexes[nth])])
     }
 
     /// Returns true if the process is a replica of `key`. `replicas` is the replication factor.
-    pub fn owns(&self, node: &NodeId, key: Key<'_>, replicas: usize) -> bool {
+    pub fn owns(&self, node: &ProcessId, key: Key<'_>, replicas: usize) -> bool {
         self.index_of(node)
             .is_some_and(|index| self.owner_indexes(key, replicas).contains(&index))
     }
 
     /// Returns the index of the process among the sorted members, or None if it is not a member.
-    pub fn index_of(&self, node: &NodeId) -> Option<u16> {
+    pub fn index_of(&self, node: &ProcessId) -> Option<u16> {
         let index = self.find(&node.location)?;
         (self.members[index].generation == node.generation).then_some(index as u16)
     }
@@ -267,7 +267,7 @@ impl Placement {
 
     /// Returns the index of the member at `location`, whatever its generation.
     fn find(&self, location: &Location) -> Option<usize> {
-        let by_location = |node: &NodeId| node.location.cmp(location);
+        let by_location = |node: &ProcessId| node.location.cmp(location);
         self.members.binary_search_by(by_location).ok()
     }
 }
@@ -294,7 +294,7 @@ pub fn zones(nodes: impl Iterator<Item = Option<u32>>) -> Option<usize> {
 }
 
 /// Returns the first eight bytes of the MD5 hash of `location@generation` or `location@generation@zone`.
-fn digest(node: &NodeId) -> u64 {
+fn digest(node: &ProcessId) -> u64 {
     Md5::digest(node.to_string())
         .iter()
         .take(8)

@@ -12,7 +12,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::sys::{Instant, Mutex};
 
 /// How long a reading of another clock remains usable. Two clocks drift apart by a few milliseconds in
@@ -28,12 +28,12 @@ const REFRESH_AGE: Duration = Duration::from_secs(30);
 pub struct PrimaryClocks {
     /// For each process, the time that it reported in milliseconds, and the local time at which the report
     /// arrived. The lock is held only for a lookup or an update.
-    known: Mutex<HashMap<NodeId, (i64, Instant)>>,
+    known: Mutex<HashMap<ProcessId, (i64, Instant)>>,
 }
 
 impl PrimaryClocks {
     /// Records that a reply from `process` arrived at the local time `now` and reported the time `clock`.
-    pub fn record(&self, process: NodeId, clock: i64, now: Instant) {
+    pub fn record(&self, process: ProcessId, clock: i64, now: Instant) {
         let mut known = self.known.lock();
         if !known.contains_key(&process) {
             // Old readings are dropped here, or the map would keep every process that was ever called.
@@ -43,7 +43,7 @@ impl PrimaryClocks {
     }
 
     /// Returns true if the caller should ask `process` for its time, because there is no recent reading.
-    pub fn is_needed(&self, process: &NodeId, now: Instant) -> bool {
+    pub fn is_needed(&self, process: &ProcessId, now: Instant) -> bool {
         let known = self.known.lock();
         match known.get(process) {
             Some((_, received_at)) => now.saturating_duration_since(*received_at) >= REFRESH_AGE,
@@ -53,12 +53,12 @@ impl PrimaryClocks {
 
     /// Converts the local `time` to milliseconds on the clock of `process`. The result may be slightly early,
     /// but it is never late. Returns None if there is no reading of that clock that is still usable at `now`.
-    pub fn time(&self, process: &NodeId, time: Instant, now: Instant) -> Option<i64> {
+    pub fn time(&self, process: &ProcessId, time: Instant, now: Instant) -> Option<i64> {
         Some(self.reading(process, now)?.convert(time))
     }
 
     /// Returns the latest reading of the clock of `process`, if it is still usable at `now`.
-    pub(crate) fn reading(&self, process: &NodeId, now: Instant) -> Option<Reading> {
+    pub(crate) fn reading(&self, process: &ProcessId, now: Instant) -> Option<Reading> {
         let (clock, received_at) = *self.known.lock().get(process)?;
         let is_usable = now.saturating_duration_since(received_at) < MAX_AGE;
         is_usable.then_some(Reading { clock, received_at })
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_converted_time_is_the_last_reading_plus_the_time_since_then() {
         let clocks = PrimaryClocks::default();
-        let node = |port| NodeId::new(Location::new("10.0.0.1", port).unwrap(), 1);
+        let node = |port| ProcessId::new(Location::new("10.0.0.1", port).unwrap(), 1);
         let now = Instant::now();
         let later = |seconds| now + Duration::from_secs(seconds);
         assert_eq!(clocks.time(&node(1), later(10), now), None);

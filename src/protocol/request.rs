@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::placement::NodeId;
+use super::placement::ProcessId;
 use super::types::{Mutation, expiry_of};
 use super::updates::Update;
 use super::versions::{Entry, Value};
@@ -162,7 +162,7 @@ pub enum SentTo {
     /// No attempt has been sent yet.
     Nobody,
     /// The attempt was sent directly to this primary.
-    Primary(NodeId),
+    Primary(ProcessId),
     /// The attempt was sent to a node that forwards it, so the sender does not know which primary received it.
     AnyNode,
 }
@@ -395,7 +395,7 @@ pub enum WriteReply {
     /// The process is not the primary of the key, and it did not execute this attempt.
     NotPrimary,
     /// The write has no result yet and may be in progress. The sender should retry with the same id.
-    Unfinished,
+    Pending,
     /// The write was refused. A refusal by a primary is final, but a node that forwards the write may
     /// also report an unknown outcome.
     Refused(StoreError),
@@ -409,7 +409,7 @@ impl WriteReply {
             WriteReply::Done(outcome) => executed(outcome, None),
             WriteReply::Counted(outcome, number) => executed(outcome, Some(number)),
             WriteReply::Refused(error) => Some(Err(error)),
-            WriteReply::NotPrimary | WriteReply::Unfinished => None,
+            WriteReply::NotPrimary | WriteReply::Pending => None,
         }
     }
 }
@@ -430,7 +430,7 @@ mod tests {
     #[test]
     fn an_attempt_is_a_retry_once_another_process_may_have_got_one() {
         let at =
-            |generation| SentTo::Primary(NodeId::new("10.0.0.1:1".parse().unwrap(), generation));
+            |generation| SentTo::Primary(ProcessId::new("10.0.0.1:1".parse().unwrap(), generation));
         let retries = |attempts: [SentTo; 3]| {
             let id = WriteIds::default().next();
             let mut request = WriteRequest::new((Vec::new(), None), id, Duration::ZERO);

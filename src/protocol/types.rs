@@ -31,7 +31,7 @@ pub type Mutation = (Vec<u8>, Option<Value>);
 pub(crate) const NOT_PRIMARY: i64 = -1;
 
 /// A special version in a write result. It means that the write is still pending and the caller must retry.
-pub(crate) const UNFINISHED: i64 = -2;
+pub(crate) const PENDING: i64 = -2;
 
 /// How long a node retries a client's call before refusing it. This is longer than the time needed to declare
 /// a hung node down, so that a call can outlast a failover.

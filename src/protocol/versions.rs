@@ -166,7 +166,7 @@ impl Entry {
 
 /// Returns the writer number that was passed to [`next_version`], with its lowest bit cleared.
 pub fn writer_of(version: i64) -> u16 {
-    (version & !UNDO) as u16
+    (version & !ROLLBACK) as u16
 }
 
 /// Returns the version for a write that `writer` makes at `unix_millis`. The result is higher than `newest`,
@@ -176,7 +176,7 @@ pub fn writer_of(version: i64) -> u16 {
 /// its successor may not have seen that write, and must not reuse its version for a different value.
 pub fn next_version(unix_millis: i64, newest: i64, writer: u16) -> i64 {
     let least = (unix_millis << BELOW_MILLIS).max(newest + 1);
-    let version = least >> WRITER_BITS << WRITER_BITS | i64::from(writer) & !UNDO;
+    let version = least >> WRITER_BITS << WRITER_BITS | i64::from(writer) & !ROLLBACK;
     if version < least {
         version + (1 << WRITER_BITS)
     } else {
@@ -185,12 +185,12 @@ pub fn next_version(unix_millis: i64, newest: i64, writer: u16) -> i64 {
 }
 
 /// The version bit that marks a rollback. The same version without this bit is the write being rolled back.
-const UNDO: i64 = 1;
+const ROLLBACK: i64 = 1;
 
 /// Returns the version that rolls back the write with `version`. No other version lies between the two, so any
 /// later write is newer than both the write and its rollback.
-pub fn undo_of(version: i64) -> i64 {
-    version | UNDO
+pub fn rollback_of(version: i64) -> i64 {
+    version | ROLLBACK
 }
 
 /// Returns the version for a write that only says something about the entry with `version`, such as that it has
@@ -199,7 +199,7 @@ pub fn undo_of(version: i64) -> i64 {
 /// The result has the next higher writer number. If another process happens to have that number, it can
 /// assign the same version, but only in the sixteenth of a millisecond in which `version` was assigned.
 pub fn just_above(version: i64) -> i64 {
-    undo_of(version) + 1
+    rollback_of(version) + 1
 }
 
 /// Returns the timestamp in a version, in milliseconds since 1970. This is the writer's clock at the time of
@@ -263,18 +263,18 @@ mod tests {
     #[test]
     fn an_undo_is_newer_than_its_write_and_older_than_any_later_write() {
         let write = next_version(1_000, 0, 7);
-        assert!(undo_of(write) > write);
+        assert!(rollback_of(write) > write);
         for writer in [0, 1, 6, 7, 8, u16::MAX] {
             let later = next_version(0, write, writer);
-            assert!(later > undo_of(write), "writer {writer}");
+            assert!(later > rollback_of(write), "writer {writer}");
         }
     }
 
     #[test]
     fn a_version_just_above_another_is_older_than_a_later_write_even_if_the_clock_is_behind() {
         let write = next_version(1_000, 0, 6);
-        assert!(just_above(write) > undo_of(write));
-        assert!(undo_of(just_above(write)) > just_above(write));
+        assert!(just_above(write) > rollback_of(write));
+        assert!(rollback_of(just_above(write)) > just_above(write));
         for writer in [0, 4, 6, 10, u16::MAX] {
             assert!(next_version(0, write, writer) > just_above(write));
         }

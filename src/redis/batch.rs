@@ -22,7 +22,7 @@ use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
 use super::syntax::KeyOperation;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::request::{Executed, Terms};
-use crate::store::access::{Change, OPERATION_TIMEOUT};
+use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
 use crate::store::store::Store;
 use crate::store::{Entry, Value};
 use crate::sys::{Instant, random_bits, thread};
@@ -67,7 +67,7 @@ pub(super) fn direct_write(
     store: &Store,
     key: &[u8],
     operation: &Operation<'_>,
-) -> Option<(Change, Acknowledgement)> {
+) -> Option<(ClientWrite, Acknowledgement)> {
     let is_over = |expiry: Expiry| match expiry {
         Expiry::Keep | Expiry::Never => false,
         Expiry::At(date) => date <= store.date(),
@@ -104,8 +104,8 @@ pub(super) fn direct_write(
     }
 }
 
-fn change(key: &[u8], value: Option<&[u8]>, terms: Terms, expiry: Expiry) -> Change {
-    let mut change = Change {
+fn change(key: &[u8], value: Option<&[u8]>, terms: Terms, expiry: Expiry) -> ClientWrite {
+    let mut change = ClientWrite {
         key: key.to_vec(),
         value: value.map(|value| Value::of(key, value)),
         terms,
@@ -212,13 +212,13 @@ impl Batch<'_> {
                 Err(error) => self.abandon(lane, error),
             }
         }
-        for ((lane, step), result) in steps.into_iter().zip(self.store.change_all(changes)) {
+        for ((lane, step), result) in steps.into_iter().zip(self.store.write_all(changes)) {
             self.finish(lane, step, result);
         }
     }
 
     /// Returns the direct write for the lane's next operations, if there is one.
-    fn plan_direct_write(&self, lane: &Lane<'_>) -> Option<(Change, Step)> {
+    fn plan_direct_write(&self, lane: &Lane<'_>) -> Option<(ClientWrite, Step)> {
         let mut waiting = lane
             .waiting()
             .iter()
@@ -314,7 +314,7 @@ impl Batch<'_> {
         lane: &mut Lane<'_>,
         entry: Option<Entry>,
         now: i64,
-    ) -> Option<(Change, Vec<Reply>)> {
+    ) -> Option<(ClientWrite, Vec<Reply>)> {
         // To most operations one tombstone is like another, and like no entry. But a transaction must notice if
         // its watched key has been created and deleted again.
         let first = &self.operations[lane.waiting()[0]].1;

@@ -6,7 +6,7 @@ use super::reply::{MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH
 use super::syntax::{integer, is};
 use crate::diststore::ListedKey;
 use crate::protocol::request::Terms;
-use crate::store::access::Change;
+use crate::store::access::ClientWrite;
 use crate::store::store::Store;
 
 /// The types of Redis that no key here has.
@@ -99,7 +99,7 @@ pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
     if !is_flush_mode(arguments) {
         return Err(SYNTAX_ERROR);
     }
-    let deletion = |listed: ListedKey| Change {
+    let deletion = |listed: ListedKey| ClientWrite {
         key: listed.key,
         value: None,
         terms: Terms::write(None),
@@ -109,7 +109,7 @@ pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
     let mut has_begun = false;
     let flushed = walk(store, b"", &mut |part| {
         has_begun |= !part.is_empty();
-        for result in store.change_all(part.into_iter().map(deletion).collect()) {
+        for result in store.write_all(part.into_iter().map(deletion).collect()) {
             result?;
         }
         Ok(())

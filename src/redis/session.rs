@@ -205,7 +205,7 @@ impl<'s> Session<'s> {
             return false;
         };
         let resp = self.client.resp;
-        self.store.start_change(change, move |result| {
+        self.store.start_write(change, move |result| {
             respond(responder, &acknowledgement.reply(result), resp);
         });
         true

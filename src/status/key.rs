@@ -11,8 +11,8 @@ use crate::base::parallel::parallel_map;
 use crate::diststore::{HeldCopy, TStoreSyncClient};
 use crate::hashing::hash_ring::HashRing;
 use crate::locator::TLocatorSyncClient;
-use crate::protocol::placement::{Key, NodeId, Placement};
-use crate::protocol::wire::node_ids;
+use crate::protocol::placement::{Key, Placement, ProcessId};
+use crate::protocol::wire::process_ids;
 use crate::rpc::dialer::Dialer;
 use crate::status::calls::{PARALLEL, call};
 use crate::status::table::{cell, table};
@@ -57,13 +57,13 @@ impl KeyStatus {
             let replicas = node.stats(false)?.replicas;
             Ok((node.topology()?, replicas, node.members()?.sender))
         })?;
-        let [placement, for_reads] =
-            [topology.members, topology.read_members].map(|nodes| Placement::new(node_ids(nodes)));
+        let [placement, for_reads] = [topology.members, topology.read_members]
+            .map(|nodes| Placement::new(process_ids(nodes)));
         let (replicas, wanted) = (replicas.unwrap_or(1).max(1) as usize, Key::new(key));
         let owners = placement.owners(wanted, replicas);
         let owners: Vec<Location> = owners.map(|node| node.location.clone()).collect();
         let mut holders = owners.clone();
-        for NodeId { location, .. } in for_reads.owners(wanted, replicas) {
+        for ProcessId { location, .. } in for_reads.owners(wanted, replicas) {
             if !holders.contains(location) {
                 holders.push(location.clone());
             }

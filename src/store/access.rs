@@ -25,7 +25,7 @@ pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIME
 const MAX_WRITES: usize = 4096;
 
 /// One write, deletion or update.
-pub(crate) struct Change {
+pub(crate) struct ClientWrite {
     pub key: Vec<u8>,
     pub value: Option<Value>,
     pub terms: Terms,
@@ -117,9 +117,9 @@ impl Store {
     }
 
     /// Starts a write. `on_done` may be called on any thread, and must not block.
-    pub(crate) fn start_change(
+    pub(crate) fn start_write(
         &self,
-        change: Change,
+        change: ClientWrite,
         on_done: impl FnOnce(Written) + Send + 'static,
     ) {
         let request = self.request_for(change);
@@ -130,8 +130,8 @@ impl Store {
     }
 
     /// Makes writes of distinct keys, and returns their results in order. Each write succeeds or fails alone.
-    pub(crate) fn change_all(&self, changes: Vec<Change>) -> Vec<Written> {
-        let length = |change: &Change| change.value.as_ref().map_or(0, |value| value.len());
+    pub(crate) fn write_all(&self, changes: Vec<ClientWrite>) -> Vec<Written> {
+        let length = |change: &ClientWrite| change.value.as_ref().map_or(0, |value| value.len());
         let mut results = Vec::with_capacity(changes.len());
         let mut rest = changes.into_iter();
         while !rest.as_slice().is_empty() {
@@ -199,7 +199,7 @@ impl Store {
         self.lister.list_keys(prefix, first, limit)
     }
 
-    fn request_for(&self, change: Change) -> WriteRequest {
+    fn request_for(&self, change: ClientWrite) -> WriteRequest {
         let request = self.writer.request((change.key, change.value));
         let mut request = request.with(change.terms);
         // A write that was rolled back has had no effect, and its condition is checked again.

@@ -1,4 +1,4 @@
-//! `Claim`: decides whether a process may act as the node whose data directory it has opened.
+//! `DirectoryClaim`: decides whether a process may act as the node whose data directory it has opened.
 //!
 //! A data directory holds a cluster id and a node id, and a copy of the directory holds the same ids. Two
 //! rules keep such a copy from doing harm:
@@ -25,7 +25,7 @@ use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::TLocatorSyncClient;
 use crate::membership::Gossip;
 use crate::node::Node;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::rpc::dialer::Timeouts;
 use crate::sys::Instant;
 
@@ -40,7 +40,7 @@ const PARALLEL: usize = 32;
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The claim of this process to be the node of its data directory.
-pub(crate) struct Claim {
+pub(crate) struct DirectoryClaim {
     /// The node id.
     id: u64,
     began: Instant,
@@ -62,10 +62,14 @@ struct Answer {
     stats: Option<NodeStats>,
 }
 
-impl Claim {
+impl DirectoryClaim {
     /// Claims `directory` for `node`, which saves its identity there with its next state. A directory that
     /// has no node id yet gets `new_id`.
-    pub fn new(directory: &mut Directory, node: &Node, new_id: impl FnOnce() -> u64) -> Claim {
+    pub fn new(
+        directory: &mut Directory,
+        node: &Node,
+        new_id: impl FnOnce() -> u64,
+    ) -> DirectoryClaim {
         let state = directory.state();
         let saved = state.map(|state| &state.saved);
         let placement = saved.and_then(|saved| saved.placement.as_ref());
@@ -74,7 +78,7 @@ impl Claim {
             Some(identity) => Some(&identity.address),
             None => saved.and_then(|saved| Some(&saved.processes.last()?.location)),
         };
-        let claim = Claim {
+        let claim = DirectoryClaim {
             id: directory.identity().map_or_else(new_id, |it| it.node),
             began: Instant::now(),
             network: state.map(|it| it.network.clone()).unwrap_or_default(),
@@ -195,9 +199,9 @@ impl Claim {
     /// Asks each new member for its node id until the store stops. Makes this node leave if an older process
     /// has the same id.
     pub fn watch_members(&self, view: &View, peers: &Peers) {
-        let mut asked: BTreeSet<NodeId> = BTreeSet::new();
+        let mut asked: BTreeSet<ProcessId> = BTreeSet::new();
         while !view.is_stopped() {
-            let mut members: Vec<NodeId> =
+            let mut members: Vec<ProcessId> =
                 view.node.snapshot().live.iter().map(Into::into).collect();
             asked.retain(|member| members.contains(member));
             members.retain(|member| {

@@ -9,7 +9,7 @@ pub use super::replication::key_writes;
 pub use crate::protocol::primary_clocks;
 pub use crate::protocol::scan as reading;
 pub use crate::protocol::scan::{list, network_scan};
-pub use crate::protocol::{features, placement, types, updates, versions};
+pub use crate::protocol::{features, types, updates};
 
 /// The old name of `dedup`.
 pub mod once {
@@ -52,5 +52,17 @@ pub mod request {
 /// What is now `protocol::wire` and `peer_wire`.
 pub mod wire {
     pub use crate::protocol::wire::*;
-    pub use crate::store::peer_wire::*;
+    pub use crate::store::peer_wire::{
+        decode_replicated as from_copy, encode_replicated as to_copy, *,
+    };
+}
+
+/// The old path of `protocol::placement`.
+pub mod placement {
+    pub use crate::protocol::placement::{ProcessId as NodeId, *};
+}
+
+/// The old path of `protocol::versions`.
+pub mod versions {
+    pub use crate::protocol::versions::{rollback_of as undo_of, *};
 }

@@ -21,9 +21,9 @@ use log::{info, warn};
 use super::cluster::view::View;
 use super::consensus::{Consensus, PromiseFile};
 use super::dedup::deduplicator::Deduplicator;
-use super::directory_claim::Claim;
+use super::directory_claim::DirectoryClaim;
 use super::durable::directory::{Directory, State};
-use super::durable::row::{Change, Stored};
+use super::durable::row::{RowWrite, Stored};
 use super::partitions::guard::PartitionGuard;
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
 use super::storage::Storage;
@@ -55,7 +55,7 @@ pub(crate) struct Restart {
     consensus: Arc<Consensus>,
     directory: Option<Directory>,
     /// Set together with `directory`.
-    claim: Option<Claim>,
+    claim: Option<DirectoryClaim>,
     /// The addresses at which to look for the cluster: the members that this node knew before it stopped, and
     /// the peers that it was started with.
     seeds: OnceLock<BTreeSet<Location>>,
@@ -130,7 +130,7 @@ impl Restart {
         // because all copies of the directory share it.
         let voter = state.and_then(|state| promises.voter(&state.network));
         let new_id = || voter.unwrap_or_else(|| random_bits() as u64);
-        self.claim = Some(Claim::new(&mut directory, &self.view.node, new_id));
+        self.claim = Some(DirectoryClaim::new(&mut directory, &self.view.node, new_id));
         // A sync makes the storage engine check its free space. On a full disk the engine then releases the
         // space that it holds in reserve, which makes room for the promise file.
         promises.on_full_disk(move || _ = storage.disk().sync());
@@ -152,7 +152,7 @@ impl Restart {
     }
 
     /// Returns this process's claim to be the node of its data directory, if it has a directory.
-    pub fn claim(&self) -> Option<&Claim> {
+    pub fn claim(&self) -> Option<&DirectoryClaim> {
         self.claim.as_ref()
     }
 
@@ -187,7 +187,7 @@ impl Restart {
     /// called before the node joins. It does nothing if the node has no data directory.
     ///
     /// # Errors
-    /// Fails as [`Claim::check`] does, and returns [`Error::Io`] if a thread cannot be started.
+    /// Fails as [`DirectoryClaim::check`] does, and returns [`Error::Io`] if a thread cannot be started.
     pub fn find_members(&self, peers: &[Location]) -> Result<(), Error> {
         let Some(claim) = &self.claim else {
             return Ok(());
@@ -355,7 +355,7 @@ impl Restart {
             let (stale, moving): (Vec<_>, Vec<_>) = rows
                 .into_iter()
                 .partition(|(key, _)| may_remove(Key::new(key)));
-            let removed = stale.iter().map(|(key, _)| Change::remove(Key::new(key)));
+            let removed = stale.iter().map(|(key, _)| RowWrite::remove(Key::new(key)));
             self.storage.disk().append(removed);
             for (key, entry) in moving {
                 kept.apply(Key::new(&key), entry);

@@ -13,7 +13,7 @@ use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
 use crate::base::error::Error;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::stripes::Cursor;
 use crate::sys::{Mutex, thread};
 
@@ -104,7 +104,7 @@ fn move_keys(store: &Store) {
         } else if pulls.is_empty() {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {
-            let sources: Vec<NodeId> = pulls.into_iter().map(|(source, _)| source).collect();
+            let sources: Vec<ProcessId> = pulls.into_iter().map(|(source, _)| source).collect();
             store.puller.pull_from(&sources);
         }
     }

@@ -100,7 +100,7 @@ fn pairs(message: Message) -> Message {
 
 /// The id of the placement of this many processes.
 fn placement_id(size: usize) -> u64 {
-    let node = |node: NodeId| placement::NodeId::try_from(node).expect("a process");
+    let node = |node: NodeId| placement::ProcessId::try_from(node).expect("a process");
     Placement::new(processes().take(size).map(node)).id()
 }
 

@@ -16,7 +16,7 @@ use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{self, TBaseSyncClient, TLocatorSyncClient};
 use thrifty_p2p::membership::{Config, Failure, Gossip, Membership, Now, Outcome, Reply, Request};
-use thrifty_p2p::protocol::placement::{Key, NodeId};
+use thrifty_p2p::protocol::placement::{Key, ProcessId};
 use thrifty_p2p::protocol::wire::from_read_result;
 use thrifty_p2p::rpc::dialer::{call, limits};
 use thrifty_p2p::store::dedup::transfer::from_recent_write;
@@ -56,7 +56,7 @@ impl Replies {
         Replies {
             membership: Membership::new(me.clone(), network, vec![seed], config, now, 1),
             now,
-            rebalance: Rebalance::new(NodeId::new(me, UNIX_MILLIS), None),
+            rebalance: Rebalance::new(ProcessId::new(me, UNIX_MILLIS), None),
             table: Table::default(),
         }
     }

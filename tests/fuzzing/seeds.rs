@@ -635,9 +635,9 @@ fn list(of: TType, size: i32) -> thrift::protocol::TListIdentifier {
 /// The id of the first placement in the history of [`replies`], which reads use.
 fn read_placement_id() -> i64 {
     let location = "127.0.0.1:9901".parse().expect("a location");
-    let node = placement::NodeId {
+    let node = placement::ProcessId {
         zone: Some(7),
-        ..placement::NodeId::new(location, UNIX_MILLIS)
+        ..placement::ProcessId::new(location, UNIX_MILLIS)
     };
     placement::Placement::new([node]).id() as i64
 }

@@ -21,7 +21,7 @@ from typing import NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
-FOLDERS = [f"src/{name}" for name in ["store", "client", "protocol", "node", "rpc", "membership", "sys", "redis"]]
+LAYERS = ["redis", "store", "client", "status", "protocol", "node", "membership", "rpc", "sys"]
 
 # The time limit of one run of the simulator, in seconds, and the exit status of `timeout` when it is reached.
 TIME_LIMIT = 240
@@ -65,7 +65,7 @@ def pattern(code: str) -> str:
 
 def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
     """Returns the files in which the copy differs from the crate, with their contents."""
-    sources = (path for folder in FOLDERS for path in (ROOT / folder).rglob("*.rs"))
+    sources = (path for layer in LAYERS for path in (ROOT / "src" / layer).rglob("*.rs"))
     paths = [path for path in sources if path.name != "tests.rs"]
     files = {path: path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths}
     for name, step in steps.items():

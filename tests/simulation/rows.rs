@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use thrifty_p2p::store::durable::engine::{Engine, OnStored};
 use thrifty_p2p::store::durable::room::Room;
-use thrifty_p2p::store::durable::row::{Change, decode};
+use thrifty_p2p::store::durable::row::{RowWrite, decode};
 
 use crate::kernel::{Disk, Health, below};
 
@@ -20,7 +20,7 @@ pub struct Rows {
 struct Contents {
     synced: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Batches in the kernel's cache.
-    unsynced: Vec<Vec<Change>>,
+    unsynced: Vec<Vec<RowWrite>>,
 }
 
 impl Contents {
@@ -55,7 +55,7 @@ impl Rows {
 }
 
 impl Engine for Rows {
-    fn append(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()> {
         self.contents().unsynced.push(changes);
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Engine for Rows {
         Ok(())
     }
 
-    fn has_newer(&self, change: &Change) -> io::Result<bool> {
+    fn has_newer(&self, change: &RowWrite) -> io::Result<bool> {
         let (contents, key) = (self.contents(), &change.key);
         let last = contents
             .unsynced

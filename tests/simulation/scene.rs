@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use log::info;
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::protocol::placement::{Key, NodeId, Placement};
+use thrifty_p2p::protocol::placement::{Key, Placement, ProcessId};
 use thrifty_p2p::rpc::dialer::Dialer;
 
 use crate::cluster::{Cluster, client, location};
@@ -32,7 +32,7 @@ pub struct Scene {
 
 /// The first N hosts in the order in which they own a key, when each has a node.
 pub fn owners<const N: usize>(key: &str) -> [Host; N] {
-    let placement = Placement::new((1..=N as Host).map(|host| NodeId::new(location(host), 1)));
+    let placement = Placement::new((1..=N as Host).map(|host| ProcessId::new(location(host), 1)));
     let mut owners = placement.owners(Key::new(key.as_bytes()), N);
     [(); N].map(|()| {
         let owner = &owners.next().unwrap().location;

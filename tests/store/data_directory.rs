@@ -16,7 +16,7 @@ use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::protocol::versions::Entry;
 use thrifty_p2p::store::durable::directory::Directory;
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
-use thrifty_p2p::store::durable::row::{Change, Stored};
+use thrifty_p2p::store::durable::row::{RowWrite, Stored};
 
 /// Runs a node that must end at once, with status 4. Returns what it says.
 fn refused(data: &Path, options: &[&str]) -> String {
@@ -198,7 +198,11 @@ fn a_flipped_bit_is_an_error_or_has_no_effect_or_cuts_the_last_batch() {
             value: Some(value.into()),
         };
         fjall
-            .append(vec![Change::write(Key::new(key.as_bytes()), &entry, None)])
+            .append(vec![RowWrite::write(
+                Key::new(key.as_bytes()),
+                &entry,
+                None,
+            )])
             .unwrap();
         fjall.sync().unwrap();
     }
@@ -246,7 +250,7 @@ fn half_synced() -> (tempfile::TempDir, PathBuf) {
     let directory = Directory::open(data.path(), SyncMode::Interval, None).unwrap();
     for version in 1..=10 {
         let (key, value) = (format!("key {version}"), None);
-        let change = Change::write(Key::new(key.as_bytes()), &Entry { version, value }, None);
+        let change = RowWrite::write(Key::new(key.as_bytes()), &Entry { version, value }, None);
         directory.engine().append(vec![change]).unwrap();
         if version == 5 {
             directory.engine().sync().unwrap();

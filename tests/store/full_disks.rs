@@ -10,7 +10,7 @@ use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::protocol::versions::Entry;
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
-use thrifty_p2p::store::durable::row::Change;
+use thrifty_p2p::store::durable::row::RowWrite;
 
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{Stores, settle, stats};
@@ -300,7 +300,7 @@ fn the_engine_goes_on_after_its_journal_or_its_worker_has_found_no_room() {
         let engine = open();
         let append = |number| {
             let (version, value) = (1, Some(large(number).into()));
-            let change = Change::write(Key::new(&key(number)), &Entry { version, value }, None);
+            let change = RowWrite::write(Key::new(&key(number)), &Entry { version, value }, None);
             engine.append(vec![change]).unwrap();
             engine.sync().unwrap();
         };
@@ -339,7 +339,7 @@ fn a_sync_fails_after_one_of_the_worker_has_failed() {
     let journal = File::open(disk.path.join("volume/rows/0.jnl")).unwrap();
     disk.fill(0);
     let (version, value) = (1, Some(large(0).into()));
-    let change = Change::write(Key::new(b"key"), &Entry { version, value }, None);
+    let change = RowWrite::write(Key::new(b"key"), &Entry { version, value }, None);
     engine.append(vec![change]).unwrap();
     // The worker syncs before it flushes. If it comes later, this test's sync is the first to fail.
     std::thread::sleep(Duration::from_secs(1));

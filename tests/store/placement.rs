@@ -7,19 +7,19 @@ use thrifty_p2p::diststore as wire;
 use thrifty_p2p::hash_ring::HashRing;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::{Member, Status, Tags};
-use thrifty_p2p::protocol::placement::{Key, NodeId, Placement, zones};
+use thrifty_p2p::protocol::placement::{Key, Placement, ProcessId, zones};
 
 /// A process with a zone, or with none for 0.
-fn node(port: u16, zone: u16) -> NodeId {
+fn node(port: u16, zone: u16) -> ProcessId {
     let location = Location::new("10.0.0.1", port).unwrap();
-    NodeId {
+    ProcessId {
         zone: (zone > 0).then_some(zone.into()),
-        ..NodeId::new(location, 7)
+        ..ProcessId::new(location, 7)
     }
 }
 
 /// Some processes, of which some or all or none have zones.
-fn nodes() -> impl Strategy<Value = Vec<NodeId>> {
+fn nodes() -> impl Strategy<Value = Vec<ProcessId>> {
     let zones = prop_oneof![
         Just(0..1u16),
         Just(0..4),
@@ -37,8 +37,8 @@ fn nodes() -> impl Strategy<Value = Vec<NodeId>> {
 }
 
 /// How many zones these are in, where a node without a zone is in one of its own.
-fn count<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {
-    let zone = |node: &NodeId| match &node.zone {
+fn count<'a>(nodes: impl IntoIterator<Item = &'a ProcessId>) -> usize {
+    let zone = |node: &ProcessId| match &node.zone {
         Some(zone) => zone.to_string(),
         None => format!("none of {}", node.location),
     };
@@ -54,7 +54,7 @@ proptest! {
         let placement = Placement::new(nodes.clone());
         let ring: HashRing<Location> = nodes.iter().map(|node| node.location.clone()).collect();
         let key = Key::new(name.as_bytes());
-        let owners: Vec<&NodeId> = placement.owners(key, replicas).collect();
+        let owners: Vec<&ProcessId> = placement.owners(key, replicas).collect();
         prop_assert_eq!(owners.len(), replicas.min(nodes.len()));
         prop_assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), owners.len());
         prop_assert_eq!(count(owners.iter().copied()), replicas.min(count(&nodes)));
@@ -63,21 +63,21 @@ proptest! {
 
         // As it is defined: the first node of each zone on the way around the ring, then the others.
         let met = ring.preference_list(name.as_bytes());
-        let met: Vec<&NodeId> = met.map(|at| placement.member_at(at).unwrap()).collect();
+        let met: Vec<&ProcessId> = met.map(|at| placement.member_at(at).unwrap()).collect();
         let is_first = |index: &usize| {
             count(met[..*index].iter().copied()) < count(met[..=*index].iter().copied())
         };
         let (first, others): (Vec<usize>, Vec<usize>) = (0..met.len()).partition(is_first);
         let expected = first.into_iter().chain(others).map(|index| met[index]);
-        let expected: Vec<&NodeId> = expected.take(replicas).collect();
+        let expected: Vec<&ProcessId> = expected.take(replicas).collect();
         prop_assert_eq!(&owners, &expected);
 
         // Whatever was asked before, and in whatever order the members were given.
-        let all: Vec<&NodeId> = placement.owners(key, nodes.len()).collect();
+        let all: Vec<&ProcessId> = placement.owners(key, nodes.len()).collect();
         prop_assert_eq!(&all[..owners.len()], &owners[..]);
         let other = Placement::new(nodes.iter().rev().cloned());
         prop_assert_eq!(other.id(), placement.id());
-        let most: Vec<&NodeId> = other.owners(key, nodes.len()).collect();
+        let most: Vec<&ProcessId> = other.owners(key, nodes.len()).collect();
         prop_assert_eq!(&most, &all);
         prop_assert!(other.owners(key, replicas).eq(placement.owners(key, replicas)));
         for node in &nodes {
@@ -103,7 +103,7 @@ proptest! {
 
 #[test]
 fn the_id_of_a_placement_covers_the_zones_and_is_the_old_one_without() {
-    let id = |nodes: &[NodeId]| Placement::new(nodes.iter().cloned()).id();
+    let id = |nodes: &[ProcessId]| Placement::new(nodes.iter().cloned()).id();
     // The first eight bytes of the md5 of `10.0.0.1:9900@7` and of `10.0.0.1:9900@7@00000001`.
     assert_eq!(id(&[node(9900, 0)]), 0x5754_5f86_71a6_7c3e);
     assert_eq!(id(&[node(9900, 1)]), 0x89e6_ef51_98df_8ad9);
@@ -128,13 +128,13 @@ fn a_process_has_the_zone_of_its_tags_also_on_the_wire() {
         generation: 7,
         tags: Tags::parse(&[tag.to_owned()]).unwrap(),
     };
-    let id = |tag: &str| NodeId::from(&member(tag));
+    let id = |tag: &str| ProcessId::from(&member(tag));
     // The first four bytes of the md5 of `b1`.
     assert_eq!(id("zone=b1").zone, Some(0xedba_b455));
     assert_ne!(id("zone=b2").zone, id("zone=b1").zone);
     assert_eq!(id("rack=b1"), id("zone="));
     for tag in ["zone=b1", "zone=b9", "rack=b1"] {
         let node = id(tag);
-        assert_eq!(NodeId::try_from(wire::NodeId::from(&node)), Ok(node));
+        assert_eq!(ProcessId::try_from(wire::NodeId::from(&node)), Ok(node));
     }
 }

@@ -25,7 +25,7 @@ use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::protocol::versions::{Entry, Value};
 use thrifty_p2p::store::durable::committer::{Disk, PATIENCE};
 use thrifty_p2p::store::durable::engine::{Engine, Fjall, OnStored, SyncMode};
-use thrifty_p2p::store::durable::row::Change;
+use thrifty_p2p::store::durable::row::RowWrite;
 use thrifty_p2p::store::table::Table;
 use trace::Event;
 
@@ -61,7 +61,7 @@ impl Random {
 struct Unsynced(Fjall);
 
 impl Engine for Unsynced {
-    fn append(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()> {
         self.0.append(changes)
     }
 
@@ -126,7 +126,7 @@ fn the_traced_process_writes() {
                         };
                         let at = Key::new(key.as_bytes());
                         table.apply(at, entry.clone());
-                        changes.push(Change::write(at, &entry, None));
+                        changes.push(RowWrite::write(at, &entry, None));
                         acknowledged += &format!("{key} {version}\n");
                     }
                     assert!(kept.wait(kept.append(changes)));

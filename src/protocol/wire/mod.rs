@@ -10,7 +10,7 @@ use crate::base::location::Location;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire};
 use crate::locator;
-use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::versions::{Entry, Value};
 
@@ -37,8 +37,8 @@ pub(crate) fn invalid(reason: DecodeError) -> thrift::Error {
     RefusalKind::Invalid.because(reason).into()
 }
 
-impl From<&NodeId> for wire::NodeId {
-    fn from(node: &NodeId) -> wire::NodeId {
+impl From<&ProcessId> for wire::NodeId {
+    fn from(node: &ProcessId) -> wire::NodeId {
         let zone = node.zone.map(|zone| zone as i32);
         wire::NodeId::new(
             locator::Location::from(&node.location),
@@ -48,21 +48,21 @@ impl From<&NodeId> for wire::NodeId {
     }
 }
 
-impl TryFrom<wire::NodeId> for NodeId {
+impl TryFrom<wire::NodeId> for ProcessId {
     type Error = DecodeError;
 
-    fn try_from(node: wire::NodeId) -> Result<NodeId, DecodeError> {
+    fn try_from(node: wire::NodeId) -> Result<ProcessId, DecodeError> {
         let location = node.location.unwrap_or_default();
         let location = Location::try_from(&location).map_err(|e| e.to_string())?;
-        Ok(NodeId {
+        Ok(ProcessId {
             zone: node.zone.map(|zone| zone as u32),
-            ..NodeId::new(location, node.generation.unwrap_or(0))
+            ..ProcessId::new(location, node.generation.unwrap_or(0))
         })
     }
 }
 
 /// Decodes a list of node ids. Malformed ids, and ids beyond the maximum count, are skipped.
-pub(crate) fn node_ids(nodes: Option<Vec<wire::NodeId>>) -> Vec<NodeId> {
+pub(crate) fn process_ids(nodes: Option<Vec<wire::NodeId>>) -> Vec<ProcessId> {
     let nodes = nodes.unwrap_or_default().into_iter();
     let nodes = nodes.take(MAX_LISTED_NODES);
     nodes.filter_map(|node| node.try_into().ok()).collect()

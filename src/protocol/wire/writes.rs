@@ -9,7 +9,7 @@ use crate::protocol::request::{
     Condition, Executed, Lifetime, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply,
     WriteRequest,
 };
-use crate::protocol::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, UNFINISHED};
+use crate::protocol::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, PENDING};
 use crate::protocol::versions::Value;
 use crate::sys::Instant;
 
@@ -118,7 +118,7 @@ impl From<WriteReply> for wire::WriteResult {
                 ..WriteReply::Done(done).into()
             },
             WriteReply::NotPrimary => code(NOT_PRIMARY),
-            WriteReply::Unfinished => code(UNFINISHED),
+            WriteReply::Pending => code(PENDING),
             WriteReply::Refused(error) => wire::WriteResult {
                 refusal_kind: error.kind().to_wire(),
                 ..wire::WriteResult::new(0, false, String::from(error), false)
@@ -134,7 +134,7 @@ impl From<wire::WriteResult> for WriteReply {
                 WriteReply::Refused(StoreError::from_wire(result.refusal_kind, reason))
             }
             (None, NOT_PRIMARY) => WriteReply::NotPrimary,
-            (None, UNFINISHED) => WriteReply::Unfinished,
+            (None, PENDING) => WriteReply::Pending,
             (None, version) => {
                 let outcome = WriteOutcome {
                     version,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use log::debug;
 
 use crate::base::refusal::StoreError;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value};
 use crate::store::cluster::view::View;
@@ -86,7 +86,7 @@ impl Fetcher {
         }
         let held = self.storage.table.look_up(key)?;
         // A pending write must be waited for, and an expired value must be deleted. Both would block.
-        if !held.is_finished || held.entry.expires_at().is_some() {
+        if !held.is_committed || held.entry.expires_at().is_some() {
             return None;
         }
         // The caller checked the route before this read. The thread may have been paused since then, and if
@@ -105,7 +105,7 @@ impl Fetcher {
             return None;
         }
         let entry = match self.storage.table.look_up(key) {
-            Some(held) if !held.is_finished => return None,
+            Some(held) if !held.is_committed => return None,
             held => held.map(|held| held.entry),
         };
         // The route is checked last, for the same reason as in `lasting_entry`.
@@ -122,7 +122,7 @@ impl Fetcher {
     pub fn start_fetch(
         self: &Arc<Self>,
         key: &[u8],
-        route: (u64, NodeId),
+        route: (u64, ProcessId),
         on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
     ) {
         let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());

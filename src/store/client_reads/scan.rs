@@ -82,8 +82,8 @@ impl Scanner {
         };
         let table = &self.storage.table;
         let mut page = table.page_by(cursor, PAGE, end, |_| true, select);
-        self.drop_expired(&mut page.entries, &mut page.unfinished)?;
-        self.check_page(placement_id, &page.unfinished)?;
+        self.drop_expired(&mut page.entries, &mut page.pending)?;
+        self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, with_values);
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, is_busy))
@@ -111,18 +111,18 @@ impl Scanner {
         let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
         let table = &self.storage.table;
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
-        self.drop_expired(&mut page.entries, &mut page.unfinished)?;
-        self.check_page(placement_id, &page.unfinished)?;
+        self.drop_expired(&mut page.entries, &mut page.pending)?;
+        self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, with_values);
         Ok(SortedKeys::new(listed, page.next, is_busy))
     }
 
     /// Deletes the expired values among the `entries` of a page, as a fetch would, and removes them from the page.
-    /// `unfinished` lists the page's pending writes.
+    /// `pending` lists the page's pending writes.
     fn drop_expired(
         &self,
         entries: &mut Vec<(Vec<u8>, Entry)>,
-        unfinished: &mut Vec<(Vec<u8>, i64)>,
+        pending: &mut Vec<(Vec<u8>, i64)>,
     ) -> Result<(), StoreError> {
         let now = self.view.node.time();
         let expired = entries.iter().filter(|(_, entry)| entry.has_expired(now));
@@ -136,8 +136,8 @@ impl Scanner {
             let Some(held) = self.storage.table.look_up(Key::new(key)) else {
                 return false;
             };
-            if !held.is_finished {
-                unfinished.push((key.clone(), held.entry.version));
+            if !held.is_committed {
+                pending.push((key.clone(), held.entry.version));
             }
             *entry = held.entry;
             !entry.is_tombstone()
@@ -145,15 +145,15 @@ impl Scanner {
         Ok(())
     }
 
-    /// Checks that a page that has just been read may be sent. `unfinished` lists its pending writes.
-    fn check_page(&self, placement_id: u64, unfinished: &[(Vec<u8>, i64)]) -> thrift::Result<()> {
+    /// Checks that a page that has just been read may be sent. `pending` lists its pending writes.
+    fn check_page(&self, placement_id: u64, pending: &[(Vec<u8>, i64)]) -> thrift::Result<()> {
         // A node drops keys only after its placement has changed. If it is still settled in the same placement,
         // no key can have been dropped while the page was read.
         self.settled_in(placement_id)?;
-        if !unfinished.is_empty() {
+        if !pending.is_empty() {
             // Whether these keys have a value is known only when their writes have ended. This node waits for
             // the writes before it refuses, so that the caller's next attempt can succeed.
-            self.lookup.are_committed(unfinished);
+            self.lookup.are_committed(pending);
             return Err(refused("some of the keys have pending writes; try again"));
         }
         Ok(())

@@ -8,7 +8,7 @@ use super::view::View;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::StoreSyncClient;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{
     Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, split_client,
 };
@@ -33,7 +33,7 @@ pub(crate) struct Peers {
     calls: Pool<Client>,
     /// The processes that have recently failed to reply, with the times of the first and the latest failure.
     /// The lock is held only briefly.
-    silences: Mutex<BTreeMap<NodeId, (Instant, Instant)>>,
+    silences: Mutex<BTreeMap<ProcessId, (Instant, Instant)>>,
 }
 
 impl Peers {
@@ -57,7 +57,7 @@ impl Peers {
     /// returns or times out.
     pub fn call<T>(
         &self,
-        peer: &NodeId,
+        peer: &ProcessId,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
         self.on_result(peer, self.calls.call(&peer.location, body))
@@ -66,7 +66,7 @@ impl Peers {
     /// Like [`call`](Peers::call), but with the longer timeouts that fetching a page of keys needs.
     pub fn pull<T>(
         &self,
-        peer: &NodeId,
+        peer: &ProcessId,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
         // The check runs after the connection has been taken, when `cancel_pulls` can already find it. With
@@ -80,7 +80,7 @@ impl Peers {
         self.on_result(peer, self.pages.call(&peer.location, body))
     }
 
-    fn on_result<T>(&self, peer: &NodeId, result: Result<T, Error>) -> Result<T, Error> {
+    fn on_result<T>(&self, peer: &ProcessId, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Err(error) if error.is_unreachable() => self.on_unreachable(peer, error),
             Err(_) => (),
@@ -100,14 +100,14 @@ impl Peers {
     }
 
     /// Reports to the membership layer and the rebalance that a call could not reach `peer`.
-    pub fn on_unreachable(&self, peer: &NodeId, error: &Error) {
+    pub fn on_unreachable(&self, peer: &ProcessId, error: &Error) {
         self.view.node.report_unreachable(&peer.location, error);
         self.on_no_reply(peer, error.refuses_connections());
     }
 
     /// Records that `peer` did not reply, or that it refused the connection if `is_refused` is true. If the
     /// peer is leaving and appears to have exited, marks it as gone.
-    pub fn on_no_reply(&self, peer: &NodeId, is_refused: bool) {
+    pub fn on_no_reply(&self, peer: &ProcessId, is_refused: bool) {
         let is_silent_too_long = {
             let now = Instant::now();
             let mut silences = self.silences.lock();
@@ -146,7 +146,7 @@ impl Peers {
         let routing = self.view.routing();
         let slow = self.owners.slow(PEER_TIMEOUTS.reply * 3 / 4);
         let silences = self.silences.lock();
-        let has_just_failed = |member: &NodeId| {
+        let has_just_failed = |member: &ProcessId| {
             let silence = silences.get(member);
             silence.is_some_and(|(_, last)| last.elapsed() < PEER_TIMEOUTS.reply * 2)
         };

@@ -24,7 +24,7 @@ use crate::base::retry::jittered;
 use crate::base::shutdown::Shutdown;
 use crate::node::Node;
 use crate::protocol::features::{FEATURE_LEVEL, Feature};
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::store::consensus::Agreement;
 use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
@@ -68,7 +68,7 @@ impl View {
         stopped: Shutdown,
     ) -> Arc<View> {
         let revision = node.revision();
-        let state = Rebalance::new(NodeId::from(&node.snapshot().own), replicas);
+        let state = Rebalance::new(ProcessId::from(&node.snapshot().own), replicas);
         Arc::new(View {
             node,
             agreement: Arc::default(),

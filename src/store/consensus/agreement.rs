@@ -6,7 +6,7 @@ use arc_swap::ArcSwapOption;
 
 use super::state::LeaseStatus;
 use crate::base::location::Location;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::sys::Instant;
 
 /// The latest lease status of this node. Only the driver replaces it, while holding the driver's lock.
@@ -32,7 +32,7 @@ impl Agreement {
     }
 
     /// Returns true if this process holds a valid lease under the identity `me`. Never blocks.
-    pub fn has_lease(&self, me: &NodeId) -> bool {
+    pub fn has_lease(&self, me: &ProcessId) -> bool {
         // A removed node joins again under a new generation, and the caller may have got `me` before that.
         // The caller's routing snapshot is then out of date, so the new lease must not let it serve.
         self.status.load().as_ref().is_some_and(|status| {

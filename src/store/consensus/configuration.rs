@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// The limit on the number of members, and also on the number of absent members. It is far above the dozens
 /// of nodes that a store is designed for.
@@ -17,7 +17,7 @@ pub struct VotingMember {
     /// The identity under which the member votes.
     pub voter: Voter,
     /// The identity under which the member holds keys.
-    pub node: NodeId,
+    pub node: ProcessId,
     /// True if the member has a data directory, so that it can vote as the same voter after a restart.
     pub is_durable: bool,
     /// True if the member is handing its keys over to the others. It still votes, but is assigned no keys.
@@ -51,7 +51,7 @@ pub enum ExitStatus {
 }
 
 /// The members that are known to have exited or were declared gone, each with its status.
-pub type ExitStatuses = BTreeMap<NodeId, ExitStatus>;
+pub type ExitStatuses = BTreeMap<ProcessId, ExitStatus>;
 
 /// The list of voting members. It is in force for one epoch, which lasts until they agree on the next list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -91,12 +91,12 @@ impl Configuration {
     }
 
     /// Returns true if `node` is a member. An earlier or later process at the same address does not count.
-    pub fn contains(&self, node: &NodeId) -> bool {
+    pub fn contains(&self, node: &ProcessId) -> bool {
         self.seats.iter().any(|member| member.node == *node)
     }
 
     /// Returns the nodes on which keys are placed, which are all members that are not leaving.
-    pub fn placement(&self) -> BTreeSet<NodeId> {
+    pub fn placement(&self) -> BTreeSet<ProcessId> {
         let staying = self.seats.iter().filter(|member| !member.is_leaving);
         staying.map(|member| member.node.clone()).collect()
     }

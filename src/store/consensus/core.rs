@@ -21,7 +21,7 @@ use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS, TIE_BREAKER_SILEN
 use super::report::Report;
 use super::state::{LeaseStatus, LocalView, Promises};
 use crate::base::location::Location;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// The consensus state of one node.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub struct Core {
     /// The nodes that run a version without consensus.
     older_nodes: BTreeSet<Location>,
     /// While consensus is not in use, the nodes that held the keys when this node last served. Else empty.
-    served: BTreeSet<NodeId>,
+    served: BTreeSet<ProcessId>,
     /// The last time at which this node was in contact with a quorum.
     had_quorum_at: u64,
     /// The last time at which this node lacked contact with a quorum, or was not a member.
@@ -62,7 +62,7 @@ pub struct Core {
 impl Core {
     /// Creates the core of a process that starts as `node`. `promises` is the state that an earlier process
     /// saved. A new node passes default promises with a random voter id.
-    pub fn new(now: u64, mut node: NodeId, is_durable: bool, promises: Promises) -> Core {
+    pub fn new(now: u64, mut node: ProcessId, is_durable: bool, promises: Promises) -> Core {
         let view = LocalView {
             generation: node.generation,
             ..LocalView::default()

@@ -29,7 +29,7 @@ use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::diststore::{self as wire, StoreSyncClient, TStoreSyncClient};
 use crate::node::Node;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{Client, PEER_TIMEOUTS, Refusal};
 use crate::rpc::pool::Pool;
 use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
@@ -126,7 +126,7 @@ impl Consensus {
 
     /// Starts the core after the node has joined as `me`. `is_new` is true if the node has just started a new
     /// cluster, in which case any saved promises are ignored.
-    pub fn begin(&self, me: NodeId, is_new: bool) {
+    pub fn begin(&self, me: ProcessId, is_new: bool) {
         let network = self.node.network();
         let mut state = self.state.lock();
         let saved = state.file.as_ref().and_then(|file| file.promises(&network));

@@ -17,7 +17,7 @@ use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::base::error::Error;
 use crate::diststore as wire;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::sys::{is_out_of_space, sync_all, sync_directory};
 
 const FORMAT: u8 = 1;
@@ -64,13 +64,13 @@ impl PromiseFile {
     ///
     /// The members in such promises may have been replaced long ago. The node would wait for them forever,
     /// and could make other nodes adopt its outdated configuration.
-    pub(crate) fn ignore_if_outdated(&mut self, processes: &[NodeId]) {
+    pub(crate) fn ignore_if_outdated(&mut self, processes: &[ProcessId]) {
         let Some((promises, _)) = &self.saved else {
             return;
         };
         // A process that takes part in consensus saves its generation here before it holds any keys. A
         // dormant configuration is kept, because it names no members and preserves the number of the era.
-        let is_later = |process: &NodeId| process.generation > promises.generation;
+        let is_later = |process: &ProcessId| process.generation > promises.generation;
         if !promises.configuration.is_dormant() && processes.iter().any(is_later) {
             warn!(
                 "ignoring {}, because an older release has used this data directory since the file was \

@@ -81,8 +81,8 @@
 //!
 //! A [`VotingMember`] has two identities. It votes as a [`Voter`], which lasts as long as the node remembers
 //! its Paxos promises: permanently with a data directory, and until the process exits without one. It holds
-//! keys as a [`NodeId`](crate::protocol::placement::NodeId), which lasts until the process exits or is removed from
-//! the configuration. A removed node has missed writes, so it joins again under a new `NodeId`.
+//! keys as a [`ProcessId`](crate::protocol::placement::ProcessId), which lasts until the process exits or is removed from
+//! the configuration. A removed node has missed writes, so it joins again under a new `ProcessId`.
 //!
 //! # Nodes that do not support consensus
 //!

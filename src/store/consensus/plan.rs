@@ -10,7 +10,7 @@ use super::configuration::{
 use super::peer_reports::PeerReports;
 use super::report::Report;
 use crate::base::location::Location;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// The information from which a node plans the next configuration.
 pub(super) struct Plan<'a> {
@@ -28,7 +28,7 @@ pub(super) struct Plan<'a> {
     /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
     /// The nodes that hold the keys. It is set only while this node's store is settled and serves clients.
-    pub settled: Option<&'a BTreeSet<NodeId>>,
+    pub settled: Option<&'a BTreeSet<ProcessId>>,
     /// True if a node on the ring runs a version without consensus.
     pub has_older_nodes: bool,
 }
@@ -177,7 +177,7 @@ impl Plan<'_> {
             .copied()
             .find(is_own)
             .map(|report| &report.sender);
-        // A member that has restarted from its data directory stays, under its new `NodeId`.
+        // A member that has restarted from its data directory stays, under its new `ProcessId`.
         if let Some(restarted) = reported
             && restarted.node.generation > member.node.generation
         {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::configuration::{Configuration, ConfigurationId, ExitStatuses, Voter, VotingMember};
 use super::paxos::PaxosState;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// The consensus state of the sending node. The vote, the exit statuses and the grant apply only to the
 /// configuration whose id is `stamp`.
@@ -30,7 +30,7 @@ pub struct Report {
     /// The members that the sender knows to have exited or to have been declared gone.
     pub fates: ExitStatuses,
     /// While the sender is not using consensus, the nodes that held the keys when it last served. Else empty.
-    pub served: BTreeSet<NodeId>,
+    pub served: BTreeSet<ProcessId>,
     /// True in a reply if the sender gives the caller a grant. Grants from a majority let the caller serve.
     pub grants: bool,
     /// True if the sender relies on the relay, and needs no regular calls from other resting members.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::configuration::{Configuration, Voter};
 use super::paxos::PaxosState;
 use crate::base::location::Location;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// What gossip and the store on this node currently know. The core receives it with every tick.
 #[derive(Debug, Clone, Default)]
@@ -20,7 +20,7 @@ pub struct LocalView {
     /// The processes that are proven to have exited, each identified by its address and gossip generation.
     pub ended: Vec<(Location, i64)>,
     /// The nodes that currently hold the keys (the placement), or `None` if the store is not serving in it.
-    pub serving: Option<BTreeSet<NodeId>>,
+    pub serving: Option<BTreeSet<ProcessId>>,
     /// True if the store has finished rebalancing to the current placement.
     pub is_settled: bool,
     /// True while this node is out of service.
@@ -34,7 +34,7 @@ pub struct LocalView {
 pub struct Promises {
     /// The voter that made these promises.
     pub voter: Voter,
-    /// The generation of the `NodeId` under which the node holds keys.
+    /// The generation of the `ProcessId` under which the node holds keys.
     pub generation: i64,
     /// The newest configuration that the node knows.
     pub configuration: Configuration,
@@ -46,7 +46,7 @@ pub struct Promises {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseStatus {
     /// The identity under which this process holds keys, or will hold them once it is a member.
-    pub me: NodeId,
+    pub me: ProcessId,
     /// The current configuration.
     pub configuration: Configuration,
     /// When this node's lease expires, in milliseconds on the consensus clock.

@@ -8,7 +8,7 @@ use super::paxos::{Ballot, PaxosState};
 use super::report::{Relayed, Report};
 use super::state::Promises;
 use crate::diststore as wire;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// A decoded value, or a message that says why the input is invalid.
 type Decoded<T> = Result<T, String>;
@@ -178,7 +178,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
     }
     let with_status = |nodes, status| {
         list(nodes, |node: wire::NodeId| {
-            Ok((NodeId::try_from(node)?, status))
+            Ok((ProcessId::try_from(node)?, status))
         })
     };
     let exit_statuses = [
@@ -200,7 +200,9 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         vote_counts: report.vote_counts.unwrap_or(false),
         unheard: list(report.unheard, |voter| Ok(voter as u64))?,
         fates: exit_statuses.into_iter().flatten().collect(),
-        served: list(report.served, NodeId::try_from)?.into_iter().collect(),
+        served: list(report.served, ProcessId::try_from)?
+            .into_iter()
+            .collect(),
         grants: report.grants.unwrap_or(false),
         is_resting: report.is_resting.unwrap_or(false),
         relayed: report.relayed.map(from_relayed).transpose()?,

@@ -13,13 +13,13 @@
 //!
 //! | reply | meaning | what the primary does |
 //! |---|---|---|
-//! | `Unfinished` | The write is running or pending, or its result was evicted. | It asks for a retry. |
+//! | `Pending` | The write is running or pending, or its result was evicted. | It asks for a retry. |
 //! | `Refused` | The write was refused or rolled back. | It returns the refusal. |
 //! | `Done` with a result | The write is committed, or its condition was not met. | It returns the result. |
 //! | `Done` with the default result | The member does not know the write. | It executes the write. |
 //!
 //! If the members give different replies, the reply in the highest row counts. A member whose reply is
-//! missing or incomplete counts as `Unfinished`. A write is therefore executed only if every member says that it
+//! missing or incomplete counts as `Pending`. A write is therefore executed only if every member says that it
 //! does not know the write.
 
 use std::collections::{BTreeSet, HashMap};
@@ -34,7 +34,7 @@ use super::sums::Sums;
 use crate::base::parallel::parallel_map;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Executed, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::protocol::versions::writer_of;
@@ -77,7 +77,7 @@ pub(crate) struct Deduplicator {
     pub(super) asks_all_until: AtomicU64,
     /// The peers whose older release keeps the results of [`skipped`](super::skipped) writes, although those
     /// writes had no effect. The lock is held only briefly.
-    pub(super) older_peers: Mutex<BTreeSet<NodeId>>,
+    pub(super) older_peers: Mutex<BTreeSet<ProcessId>>,
 }
 
 impl Deduplicator {
@@ -136,7 +136,7 @@ impl Deduplicator {
         // The cache is only sure to keep a write's result until the write's deadline. An attempt that arrives
         // later could miss the result of an earlier attempt and apply the write twice, so it is not executed.
         if Instant::now() >= request.deadline {
-            return Some(WriteReply::Unfinished);
+            return Some(WriteReply::Pending);
         }
         let peer_reply = peer_replies.get(&request.id);
         let is_disputed = || peer_reply.is_some_and(|reply| rank(reply) > 0);
@@ -144,7 +144,7 @@ impl Deduplicator {
             // A peer reports a rollback or cannot confirm the result. This node may have missed the rollback,
             // so returning its own result could acknowledge a write that has no effect.
             WriteStatus::Known(outcome) if !outcome.is_undone && is_disputed() => {
-                Some(WriteReply::Unfinished)
+                Some(WriteReply::Pending)
             }
             WriteStatus::Known(outcome) => {
                 // A replica caches the result while the write is still pending. Until the write commits, it
@@ -154,13 +154,13 @@ impl Deduplicator {
                 if is_committed && self.look_up(request) == WriteStatus::Known(outcome) {
                     Some(reply_of(outcome))
                 } else {
-                    Some(WriteReply::Unfinished)
+                    Some(WriteReply::Pending)
                 }
             }
             // Another attempt is running here, or may be running at a peer that has asked about this write.
-            WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Unfinished),
+            WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Pending),
             // The result may have been evicted, so executing the write could apply it a second time.
-            WriteStatus::Forgotten => Some(WriteReply::Unfinished),
+            WriteStatus::Forgotten => Some(WriteReply::Pending),
             WriteStatus::Unknown => self.reply_without_local_result(key, request, peer_reply),
         }
     }
@@ -179,7 +179,7 @@ impl Deduplicator {
             Some(WriteReply::Done(outcome))
                 if !outcome.is_unmet && self.has_all_results(key) && self.has_older_peer() =>
             {
-                Some(WriteReply::Unfinished)
+                Some(WriteReply::Pending)
             }
             Some(reply) => Some(reply.clone()),
             None => {
@@ -188,7 +188,7 @@ impl Deduplicator {
                 let restored_at = self.restored_at.load(Relaxed);
                 let predates_restore = self.started_ms(request) as i64 <= restored_at;
                 if request.is_retry && predates_restore {
-                    Some(WriteReply::Unfinished)
+                    Some(WriteReply::Pending)
                 } else {
                     None
                 }
@@ -269,7 +269,7 @@ impl Deduplicator {
         });
         let Some(replies) = complete_replies(replies, peers.len(), asked.len()) else {
             // A peer that has not answered may have executed any of these writes, so none may be executed.
-            return ids.map(|id| (id, WriteReply::Unfinished)).collect();
+            return ids.map(|id| (id, WriteReply::Pending)).collect();
         };
         for results in replies {
             for (id, result) in ids.clone().zip(results) {
@@ -348,10 +348,10 @@ impl Deduplicator {
                 if is_committed && self.recent.recall(id, started) == WriteStatus::Known(outcome) {
                     reply_of(outcome)
                 } else {
-                    WriteReply::Unfinished
+                    WriteReply::Pending
                 }
             }
-            WriteStatus::Forgotten | WriteStatus::Running => WriteReply::Unfinished,
+            WriteStatus::Forgotten | WriteStatus::Running => WriteReply::Pending,
         }
     }
 
@@ -386,7 +386,7 @@ fn complete_replies<T>(
 /// Returns the precedence of a peer's reply. When peers disagree about a write, the highest rank wins.
 fn rank(reply: &WriteReply) -> u8 {
     match reply {
-        WriteReply::Unfinished | WriteReply::NotPrimary => 2,
+        WriteReply::Pending | WriteReply::NotPrimary => 2,
         WriteReply::Refused(_) => 1,
         WriteReply::Done(_) | WriteReply::Counted(..) => 0,
     }

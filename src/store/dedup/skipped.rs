@@ -19,7 +19,7 @@ use super::result_cache::WriteStatus;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
-use crate::protocol::versions::{undo_of, writer_of, written_at};
+use crate::protocol::versions::{rollback_of, writer_of, written_at};
 use crate::store::replicated_write::ids_of;
 use crate::store::storage::pending_writes::PendingEntry;
 
@@ -40,7 +40,7 @@ impl Skipped {
         // When a rollback arrives, `held` is usually the write that it cancels. That write may have
         // overwritten another primary's pending write, which the rollback skips, so the range is needed in
         // this case too.
-        let is_rollback_of_held = held < version && undo_of(held) == version;
+        let is_rollback_of_held = held < version && rollback_of(held) == version;
         if !is_skipped(held, &versions) && !is_rollback_of_held {
             return None;
         }
@@ -106,7 +106,7 @@ impl Deduplicator {
         // been skipped. Forgetting too much is safe here: the replicas that did receive the write know which
         // results are valid, and those results are transferred with the key.
         if let Some(held) = self.storage.table.look_up(key)
-            && !held.is_finished
+            && !held.is_committed
         {
             self.forget(Skipped::between(key, Some(0), held.entry.version, version).as_slice());
         }

@@ -21,7 +21,7 @@ use log::debug;
 use super::deduplicator::Deduplicator;
 use super::result_cache::{CachedResult, END, ResultPage};
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::store::rebalance::Pull;
@@ -31,7 +31,7 @@ impl Deduplicator {
     /// Copies the results of recent writes from `source`. The caller has already copied its keys from there.
     ///
     /// Returns false if the source is not ready, a call fails, or the store stops. Blocks for a few calls.
-    pub fn pull_writes(&self, source: &NodeId, pull: &Pull) -> bool {
+    pub fn pull_writes(&self, source: &ProcessId, pull: &Pull) -> bool {
         let mut position = 0;
         while !self.view.is_stopped() {
             let reply = self
@@ -75,7 +75,7 @@ impl Deduplicator {
     }
 
     /// Caches the results on one page from `source`, and records what the page says about the source itself.
-    fn learn_page(&self, source: &NodeId, page: wire::RecentWrites, now: u64) {
+    fn learn_page(&self, source: &ProcessId, page: wire::RecentWrites, now: u64) {
         // Only older releases omit this field. They keep the results of skipped writes, which had no effect.
         if page.forgets_skipped.is_none() {
             self.add_older_peer(source);
@@ -106,7 +106,7 @@ impl Deduplicator {
 
     /// Records that `peer` runs an older release, which may report a success for a write that was skipped and
     /// had no effect.
-    fn add_older_peer(&self, peer: &NodeId) {
+    fn add_older_peer(&self, peer: &ProcessId) {
         let routing = self.view.routing();
         let mut older_peers = self.older_peers.lock();
         older_peers.retain(|known| !routing.is_gone(known));

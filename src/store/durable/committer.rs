@@ -25,7 +25,7 @@ use log::warn;
 
 use super::engine::{Engine, SyncMode};
 use super::room::{Budget, Need, Room};
-use super::row::Change;
+use super::row::RowWrite;
 use super::sync_timer::SyncTimer;
 pub use crate::base::refusal::IS_FULL;
 use crate::base::refusal::StoreError;
@@ -107,7 +107,7 @@ struct Committer {
 
 #[derive(Default)]
 struct Queue {
-    changes: Vec<Change>,
+    changes: Vec<RowWrite>,
     bytes: usize,
     /// `last` is the latest queued change, and `done` is the latest change that is on disk.
     last: Receipt,
@@ -185,7 +185,7 @@ impl Disk {
         };
         let is_idle = committer.timer.lock().is_outdated() && committer.waiting.load(Relaxed) == 0;
         if is_idle && !committer.budget.lock().is_full {
-            committer.append(vec![Change::without_effect()], false);
+            committer.append(vec![RowWrite::without_effect()], false);
         }
         committer.timer.lock().sync_time()
     }
@@ -196,11 +196,11 @@ impl Disk {
     }
 
     /// Queues changes for writing. Blocks only while the queue is full, and at most until the disk fails.
-    pub fn append(&self, changes: impl IntoIterator<Item = Change>) -> Receipt {
+    pub fn append(&self, changes: impl IntoIterator<Item = RowWrite>) -> Receipt {
         let Some(committer) = &self.0 else {
             return Receipt::default();
         };
-        let changes: Vec<Change> = changes.into_iter().collect();
+        let changes: Vec<RowWrite> = changes.into_iter().collect();
         match changes.is_empty() {
             true => Receipt::default(),
             false => committer.append(changes, false),
@@ -253,10 +253,10 @@ impl Disk {
 }
 
 impl Committer {
-    fn append(&self, changes: Vec<Change>, must_sync: bool) -> Receipt {
+    fn append(&self, changes: Vec<RowWrite>, must_sync: bool) -> Receipt {
         let mut queue = self.queue.lock();
         self.wait_while(&mut queue, |queue| queue.bytes > MAX_WAITING);
-        let bytes = changes.iter().map(Change::size).sum::<usize>();
+        let bytes = changes.iter().map(RowWrite::size).sum::<usize>();
         self.waiting.fetch_add(bytes as u64, Relaxed);
         queue.bytes += bytes;
         queue.changes.extend(changes);
@@ -313,7 +313,7 @@ impl Committer {
             let taken = self.take(sync_at.map_or(look_at, |at| at.min(look_at)));
             is_over = taken.is_closed && taken.changes.is_empty();
             let changes = self.effective(taken.changes)?;
-            let bytes = changes.iter().map(Change::size).sum::<usize>() as u64;
+            let bytes = changes.iter().map(RowWrite::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
             if !changes.is_empty() {
                 self.timer.lock().start(bytes);
@@ -357,8 +357,8 @@ impl Committer {
     }
 
     /// Keeps only the newest change for each key, and drops that too if the disk already has a newer row.
-    fn effective(&self, mut changes: Vec<Change>) -> io::Result<Vec<Change>> {
-        let newest = |change: &Change| (self.newest)(change.table_key());
+    fn effective(&self, mut changes: Vec<RowWrite>) -> io::Result<Vec<RowWrite>> {
+        let newest = |change: &RowWrite| (self.newest)(change.table_key());
         changes.retain(|change| change.row.is_some() || newest(change) == 0);
         changes.sort_by(|one, other| (&one.key, one.version).cmp(&(&other.key, other.version)));
         changes.reverse();

@@ -22,7 +22,7 @@ use fjall::config::{BlockSizePolicy, CompressionPolicy, FilterPolicy};
 use fjall::{AbstractTree, CompressionType, Keyspace, KeyspaceCreateOptions, PersistMode, Result};
 
 use super::damage::TABLES;
-use super::row::Change;
+use super::row::RowWrite;
 use crate::sys::{Instant, Mutex, free_bytes, thread};
 
 /// The size of the block cache, in bytes. It is small because requests are served from memory.
@@ -100,9 +100,9 @@ impl Database {
         })
     }
 
-    pub fn append(&self, changes: &[Change]) -> Result<()> {
+    pub fn append(&self, changes: &[RowWrite]) -> Result<()> {
         let mut batch = self.database.batch();
-        for Change { key, row, .. } in changes {
+        for RowWrite { key, row, .. } in changes {
             match row {
                 Some(row) => batch.insert(&self.rows, &key[..], &row[..]),
                 None => batch.remove(&self.rows, &key[..]),
@@ -254,9 +254,9 @@ mod tests {
         // If the test fails, closing the database would wait forever for the deadlocked worker.
         let database = ManuallyDrop::new(Database::open(directory.path(), 1_000, true).unwrap());
         let row = Some(b"row".to_vec());
-        let changes = [Change {
+        let changes = [RowWrite {
             row,
-            ..Change::remove(Key::new(b"key"))
+            ..RowWrite::remove(Key::new(b"key"))
         }];
         let (tree, deadline) = (&database.rows.tree, Instant::now() + 3 * WORKER_TIMEOUT);
         let busy = tree.get_flush_lock();

@@ -28,10 +28,10 @@ use serde_json::{Value, json};
 
 use super::damage::damaged;
 use super::engine::{Engine, Fjall, MEMTABLE, SyncMode};
-use super::provenance::{Identity, Origin, origin_without_identity};
+use super::provenance::{Origin, Provenance, origin_without_identity};
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::rebalance::Saved;
 use crate::sys::{sync_all, sync_directory};
 
@@ -49,7 +49,7 @@ pub struct Directory {
     sync: SyncMode,
     state: Option<State>,
     /// The identity that is saved with the state. Earlier releases save none.
-    identity: Option<Identity>,
+    identity: Option<Provenance>,
     origin: Origin,
     lock: File,
     used_at: Option<i64>,
@@ -192,7 +192,7 @@ impl Directory {
     }
 
     /// Returns the identity of the directory's node, unless the directory is new or from an earlier release.
-    pub(crate) fn identity(&self) -> Option<&Identity> {
+    pub(crate) fn identity(&self) -> Option<&Provenance> {
         self.identity.as_ref()
     }
 
@@ -208,7 +208,7 @@ impl Directory {
 
     /// Sets the node id and the address that are saved with every later state.
     pub(crate) fn set_identity(&mut self, node: u64, address: Location) {
-        self.identity = Some(Identity::new(node, address, &self.path));
+        self.identity = Some(Provenance::new(node, address, &self.path));
     }
 
     /// Assigns the directory to the cluster named `network`, in which it is a new node. The change becomes
@@ -291,7 +291,7 @@ fn read_use(lock: &File) -> (Option<i64>, i64) {
 }
 
 /// Returns the origin of the directory at `path`, whose state has the given identity.
-fn find_origin(path: &Path, identity: Option<&Identity>) -> Origin {
+fn find_origin(path: &Path, identity: Option<&Provenance>) -> Origin {
     if let Some(identity) = identity {
         return identity.origin_of(path);
     }
@@ -303,8 +303,8 @@ fn find_origin(path: &Path, identity: Option<&Identity>) -> Origin {
     origin_without_identity(&lock, used_at.map(|at| at.saturating_add(skew)))
 }
 
-fn write_state(state: &State, identity: Option<&Identity>) -> Vec<u8> {
-    let nodes = |nodes: &mut dyn Iterator<Item = &NodeId>| -> Vec<String> {
+fn write_state(state: &State, identity: Option<&Provenance>) -> Vec<u8> {
+    let nodes = |nodes: &mut dyn Iterator<Item = &ProcessId>| -> Vec<String> {
         nodes.map(ToString::to_string).collect()
     };
     let saved = &state.saved;
@@ -360,7 +360,7 @@ fn checked_text(file: &str, checksum: &str) -> String {
 ///
 /// # Errors
 /// Fails if the file is damaged or has a newer format.
-fn read_state(bytes: &[u8]) -> Result<(State, Option<Identity>), String> {
+fn read_state(bytes: &[u8]) -> Result<(State, Option<Provenance>), String> {
     let damaged = || "is damaged".to_owned();
     let state: Value = serde_json::from_slice(bytes).map_err(|_| damaged())?;
     let format = state["format"].as_u64().ok_or_else(damaged)?;
@@ -373,7 +373,7 @@ fn read_state(bytes: &[u8]) -> Result<(State, Option<Identity>), String> {
     if written != checksum(&checked_text(&String::from_utf8_lossy(bytes), written)) {
         return Err(damaged());
     }
-    let identity = Identity::from_json(&state["identity"]);
+    let identity = Provenance::from_json(&state["identity"]);
     Ok((parse_state(&state).ok_or_else(damaged)?, identity))
 }
 
@@ -383,9 +383,9 @@ fn parse_state(state: &Value) -> Option<State> {
         let location: Location = parts.next()?.parse().ok()?;
         let generation = parts.next()?.parse().ok()?;
         let zone = parts.next().map(|zone| u32::from_str_radix(zone, 16));
-        Some(NodeId {
+        Some(ProcessId {
             zone: zone.transpose().ok()?,
-            ..NodeId::new(location, generation)
+            ..ProcessId::new(location, generation)
         })
     };
     let nodes = |field: &str| {

@@ -25,7 +25,7 @@ use super::journal::{Journal, journal_bytes};
 use super::quota::{Quota, allocatable};
 use super::reclaimer::{Motive, Reclaimer};
 use super::room::Room;
-use super::row::{Change, Stored, decode};
+use super::row::{RowWrite, Stored, decode};
 use super::waste::{Activity, Footprint, Reviews};
 use crate::base::parallel::parallel_map;
 use crate::protocol::stripes::STRIPES;
@@ -63,7 +63,7 @@ pub trait Engine: Send + Sync {
     ///
     /// # Errors
     /// Fails if the changes cannot be written. The engine must not be used after that.
-    fn append(&self, changes: Vec<Change>) -> io::Result<()>;
+    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()>;
 
     /// Makes all appended changes durable.
     ///
@@ -77,7 +77,7 @@ pub trait Engine: Send + Sync {
     ///
     /// # Errors
     /// Fails if a file is damaged or cannot be read.
-    fn has_newer(&self, _change: &Change) -> io::Result<bool> {
+    fn has_newer(&self, _change: &RowWrite) -> io::Result<bool> {
         Ok(true)
     }
 
@@ -322,8 +322,8 @@ impl Fjall {
 }
 
 impl Engine for Fjall {
-    fn append(&self, changes: Vec<Change>) -> io::Result<()> {
-        let bytes = changes.iter().map(Change::size).sum::<usize>() as u64;
+    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()> {
+        let bytes = changes.iter().map(RowWrite::size).sum::<usize>() as u64;
         self.attempt("write to", |state| {
             state.reclaimer.on_append();
             state.reviews.on_append(bytes);
@@ -349,7 +349,7 @@ impl Engine for Fjall {
         Ok(())
     }
 
-    fn has_newer(&self, change: &Change) -> io::Result<bool> {
+    fn has_newer(&self, change: &RowWrite) -> io::Result<bool> {
         let row = self.attempt("read", |state| state.database()?.row(&change.key))?;
         Ok(row.is_some_and(|row| change.is_older_than(&row)))
     }

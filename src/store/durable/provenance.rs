@@ -1,4 +1,4 @@
-//! `Identity`: records which node a data directory belongs to, and recognizes a copy of the directory.
+//! `Provenance`: records which node a data directory belongs to, and recognizes a copy of the directory.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -12,7 +12,7 @@ use crate::base::location::Location;
 
 /// The node that last saved its state in a directory, and where the node and the directory were then.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Identity {
+pub(crate) struct Provenance {
     /// The node's id, which stays the same across restarts and moves.
     pub node: u64,
     /// The address that the node advertised.
@@ -35,10 +35,10 @@ pub(crate) enum Origin {
     OtherCluster,
 }
 
-impl Identity {
+impl Provenance {
     /// Returns the identity of the node `node`, which runs at `address` with the directory at `path`.
-    pub fn new(node: u64, address: Location, path: &Path) -> Identity {
-        Identity {
+    pub fn new(node: u64, address: Location, path: &Path) -> Provenance {
+        Provenance {
             node,
             address,
             path: fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()),
@@ -67,9 +67,9 @@ impl Identity {
         })
     }
 
-    pub fn from_json(value: &Value) -> Option<Identity> {
+    pub fn from_json(value: &Value) -> Option<Provenance> {
         let number = |field: &str| u64::from_str_radix(value[field].as_str()?, 16).ok();
-        Some(Identity {
+        Some(Provenance {
             node: number("node")?,
             address: value["address"].as_str()?.parse().ok()?,
             path: value["path"].as_str()?.into(),
@@ -110,8 +110,8 @@ mod tests {
         let [data, copy, renamed] = ["data", "copy", "renamed"].map(|it| parent.path().join(it));
         fs::create_dir(&data).unwrap();
         fs::create_dir(&copy).unwrap();
-        let saved = Identity::new(u64::MAX, "::1:9900".parse().unwrap(), &data);
-        let identity = Identity::from_json(&saved.to_json()).unwrap();
+        let saved = Provenance::new(u64::MAX, "::1:9900".parse().unwrap(), &data);
+        let identity = Provenance::from_json(&saved.to_json()).unwrap();
         assert_eq!(identity, saved);
         assert_eq!(identity.origin_of(&data), Origin::Original);
         assert_eq!(identity.origin_of(&copy), Origin::CopyBesideOriginal);

@@ -8,6 +8,10 @@ use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::{Entry, Value};
 
+// A released name.
+#[doc(hidden)]
+pub use RowWrite as Change;
+
 /// The size of a point, in bytes.
 const POINT: usize = 4;
 
@@ -28,7 +32,7 @@ const EXPIRES: u8 = 16;
 
 /// A row to write to disk, or to remove from it.
 #[derive(Debug, Clone)]
-pub struct Change {
+pub struct RowWrite {
     /// The key on disk.
     pub key: Vec<u8>,
     /// The version of the entry. A removal has the highest possible version.
@@ -48,10 +52,10 @@ pub struct Stored<'a> {
     pub write: Option<(WriteId, WriteOutcome)>,
 }
 
-impl Change {
+impl RowWrite {
     /// Returns the change that stores `entry`. The id and result of `write` are stored too, unless it was a
     /// conditional write whose condition failed, because such a write did not create the entry.
-    pub fn write(key: Key<'_>, entry: &Entry, write: Option<(WriteId, WriteOutcome)>) -> Change {
+    pub fn write(key: Key<'_>, entry: &Entry, write: Option<(WriteId, WriteOutcome)>) -> RowWrite {
         let write = write.filter(|(_, outcome)| !outcome.is_unmet);
         let mut flags = if entry.is_tombstone() { TOMBSTONE } else { 0 };
         if let Some((_, outcome)) = write {
@@ -69,16 +73,16 @@ impl Change {
         }
         row.extend(expires_at.map(i64::to_be_bytes).into_iter().flatten());
         row.extend(entry.value.iter().flat_map(|value| value.iter()));
-        Change {
+        RowWrite {
             row: Some(row),
             version: entry.version,
-            ..Change::remove(key)
+            ..RowWrite::remove(key)
         }
     }
 
     /// Returns the change that removes a key, for use after the key has been dropped from the table.
-    pub fn remove(key: Key<'_>) -> Change {
-        Change {
+    pub fn remove(key: Key<'_>) -> RowWrite {
+        RowWrite {
             key: [&key.point.to_be_bytes(), key.bytes].concat(),
             version: i64::MAX,
             row: None,
@@ -87,8 +91,8 @@ impl Change {
 
     /// Returns a change that makes the disk write something, but alters no row. It removes the empty key at
     /// point 0, which no row can have, because the empty key hashes to another point.
-    pub fn without_effect() -> Change {
-        Change::remove(Key {
+    pub fn without_effect() -> RowWrite {
+        RowWrite::remove(Key {
             point: 0,
             bytes: b"",
         })
@@ -174,7 +178,7 @@ mod tests {
                 ..WriteOutcome::default()
             };
             for write in [None, Some((id, outcome))] {
-                let change = Change::write(key, &entry, write);
+                let change = RowWrite::write(key, &entry, write);
                 let entry = entry.clone();
                 let row = change.row.as_deref().unwrap_or_default();
                 let expected = Stored { key, entry, write };

@@ -148,7 +148,7 @@ impl LegacyNodes {
 
     /// Records that `version` rolled back a write. The key's legacy owner still has the rolled-back value, so
     /// the key must be sent to it again.
-    pub fn on_undone(&self, key: Key<'_>, version: i64) {
+    pub fn on_rolled_back(&self, key: Key<'_>, version: i64) {
         if let Some(peer) = self.legacy_owner(key) {
             self.doubts
                 .lock()

@@ -14,7 +14,7 @@ use log::{debug, warn};
 use super::quorum::Quorum;
 use crate::base::parallel::parallel_map;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{Client, QUORUM_TIMEOUTS};
 use crate::rpc::pool::Pool;
 use crate::store::cluster::view::View;
@@ -66,7 +66,7 @@ impl Confirmations {
 
     /// Answers a member that asks for a confirmation (a short-lived permission to serve). Returns true if
     /// this node gives it. Never blocks.
-    pub fn confirm(&self, member: &NodeId, placement_id: u64) -> bool {
+    pub fn confirm(&self, member: &ProcessId, placement_id: u64) -> bool {
         let (routing, out_of_reach) = (self.view.routing(), self.view.out_of_reach());
         let asked = (member, placement_id);
         let mut quorum = self.quorum.lock();
@@ -140,7 +140,7 @@ impl Confirmations {
         let routing = self.view.routing().clone();
         let current = routing.current();
         let all = routing.placements().iter().flat_map(|p| p.members());
-        let mut peers: Vec<&NodeId> = all.filter(|node| *node != routing.me()).collect();
+        let mut peers: Vec<&ProcessId> = all.filter(|node| *node != routing.me()).collect();
         peers.sort_unstable();
         peers.dedup();
         peers.retain(|node| !routing.is_gone(node));

@@ -14,7 +14,7 @@ use super::confirmations::Confirmations;
 use super::hidden_keys::HiddenKeys;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
@@ -116,7 +116,7 @@ impl PartitionGuard {
 
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list
     /// that was logged last. The members are logged again only if the list has changed.
-    pub fn log_missing_members(&self, reported: &mut Vec<NodeId>) {
+    pub fn log_missing_members(&self, reported: &mut Vec<ProcessId>) {
         let routing = self.view.routing();
         if routing.missing() != reported.as_slice() && Instant::now() >= self.search_deadline() {
             *reported = routing.missing().to_vec();
@@ -154,7 +154,7 @@ impl PartitionGuard {
 }
 
 /// Returns the message that explains why the cluster serves no clients while these members are missing.
-fn missing_members_message(missing: &[NodeId]) -> String {
+fn missing_members_message(missing: &[ProcessId]) -> String {
     let nodes = missing.iter().map(|node| node.location.to_string());
     format!(
         "the cluster is restarting from its data directories and is waiting for more members; start {} \

@@ -24,7 +24,7 @@ use log::{debug, warn};
 
 use crate::base::location::Location;
 use crate::base::plural::counted;
-use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of, written_at};
 use crate::store::cluster::view::View;
 use crate::store::table::Table;
@@ -112,9 +112,9 @@ impl PartitionLosses {
     }
 
     /// Saves the writer ids and addresses of the members, unless a partition is already in progress.
-    fn remember_members(&self, members: impl FnOnce() -> Vec<NodeId>) {
+    fn remember_members(&self, members: impl FnOnce() -> Vec<ProcessId>) {
         if self.since.load(Relaxed) == 0 {
-            let named = |node: NodeId| (writer_of(node.writer_id().into()), node.location);
+            let named = |node: ProcessId| (writer_of(node.writer_id().into()), node.location);
             let members = members().into_iter().map(named).collect();
             *self.members.lock() = members;
         }
@@ -125,7 +125,7 @@ impl PartitionLosses {
     /// generation.
     fn writer_in(&self, placement: &Placement, writer: u16) -> u16 {
         let members = self.members.lock();
-        let is_writer = |node: &&NodeId| members.get(&writer) == Some(&node.location);
+        let is_writer = |node: &&ProcessId| members.get(&writer) == Some(&node.location);
         let node = placement.members().find(is_writer);
         node.map_or(writer, |node| writer_of(node.writer_id().into()))
     }

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::location::Location;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::rebalance::Routing;
 
 /// How long a confirmation is valid, measured from when it was requested. This is shorter than the time it
@@ -33,9 +33,9 @@ const PATIENCE_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub struct Quorum {
     /// The latest confirmation from each member, with the time of the request and the confirmed placement.
-    confirmed: BTreeMap<NodeId, (u64, Arc<Placement>)>,
+    confirmed: BTreeMap<ProcessId, (u64, Arc<Placement>)>,
     /// When this node last confirmed each member.
-    promised: BTreeMap<NodeId, u64>,
+    promised: BTreeMap<ProcessId, u64>,
     /// When this node ran short of the confirmations that it needs to serve, or `None` while it has enough.
     lost_at: Option<u64>,
 }
@@ -46,7 +46,7 @@ impl Quorum {
     pub fn confirm(
         &mut self,
         now: u64,
-        (member, placement_id): (&NodeId, u64),
+        (member, placement_id): (&ProcessId, u64),
         routing: &Routing,
         out_of_reach: &[Location],
     ) -> bool {
@@ -62,7 +62,7 @@ impl Quorum {
     }
 
     /// Records that `member` has confirmed `placement`, in reply to a request that was sent at `asked_at`.
-    pub fn record(&mut self, asked_at: u64, member: NodeId, placement: Arc<Placement>) {
+    pub fn record(&mut self, asked_at: u64, member: ProcessId, placement: Arc<Placement>) {
         self.confirmed.insert(member, (asked_at, placement));
     }
 
@@ -75,7 +75,7 @@ impl Quorum {
             return 0;
         }
         let is_out_of_reach =
-            |node: &NodeId| routing.is_gone(node) && out_of_reach.contains(&node.location);
+            |node: &ProcessId| routing.is_gone(node) && out_of_reach.contains(&node.location);
         // Discard confirmations of placements that include an unreachable member. The peer that gave such a
         // confirmation may be confirming that member too, and then both sides of the partition would serve.
         let has_out_of_reach = |placement: &Placement| placement.members().any(is_out_of_reach);

@@ -32,7 +32,7 @@ pub fn from_key_value(pair: wire::KeyValue) -> Result<(Vec<u8>, Entry), DecodeEr
 }
 
 /// Encodes a pending write for one of the key's replicas.
-pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
+pub fn encode_replicated(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
     let encode = |sum: &Sum| wire::Sum::new(wire::WriteId::from(sum.id), sum.number);
     wire::Copy {
         key: Some(key),
@@ -54,7 +54,7 @@ pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
 ///
 /// # Errors
 /// Fails if the key is missing or too long, or if the version is invalid.
-pub fn from_copy(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
+pub fn decode_replicated(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
     let pair = wire::KeyValue::new(copy.key, copy.value, copy.version, copy.expires_at);
     let (key, entry) = from_key_value(pair)?;
     let outcome = WriteOutcome {
@@ -115,7 +115,7 @@ pub fn from_page(page: wire::Page) -> Result<Page, DecodeError> {
     let entries = pairs.map(from_key_value);
     Ok(Page {
         entries: entries.collect::<Result<_, _>>()?,
-        unfinished: Vec::new(),
+        pending: Vec::new(),
         same: from_buckets(page.same.unwrap_or_default()),
         same_in_range: page.same_in_range.map(from_buckets),
         next: page.next_page.map(Cursor::try_from).transpose()?,

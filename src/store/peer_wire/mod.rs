@@ -3,4 +3,6 @@
 mod entries;
 mod rebalance;
 
-pub use self::entries::{from_copy, from_key_value, from_page, to_copy, to_key_value};
+pub use self::entries::{
+    decode_replicated, encode_replicated, from_key_value, from_page, to_key_value,
+};

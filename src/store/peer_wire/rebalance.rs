@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::diststore as wire;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES, members};
 use crate::store::rebalance::{
@@ -18,15 +18,15 @@ use crate::store::table::{BUCKETS, Digests};
 /// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
 const MAX_SAVED_NODES: usize = 1_000;
 
-fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<NodeId>, DecodeError> {
-    wire.into_iter().map(NodeId::try_from).collect()
+fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<ProcessId>, DecodeError> {
+    wire.into_iter().map(ProcessId::try_from).collect()
 }
 
 fn placement(members: Vec<wire::NodeId>) -> Result<Arc<Placement>, DecodeError> {
     Ok(Arc::new(Placement::new(nodes(members)?)))
 }
 
-fn sender(wire: Option<wire::NodeId>) -> Result<NodeId, DecodeError> {
+fn sender(wire: Option<wire::NodeId>) -> Result<ProcessId, DecodeError> {
     wire.ok_or("received a message without its sender")?
         .try_into()
 }

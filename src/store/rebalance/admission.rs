@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::progress::PlacementHistory;
 use super::sequence::WriteSequence;
 use super::state::{DEFAULT_REPLICAS, Rebalance};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 impl Rebalance {
     /// Starts a new placement list that contains only the current placement, and admits this node.
@@ -33,7 +33,7 @@ impl Rebalance {
     }
 
     /// Rejoins the cluster as the new process `me`, after the other members have declared this node down.
-    pub(super) fn rejoin_as(&mut self, me: NodeId) {
+    pub(super) fn rejoin_as(&mut self, me: ProcessId) {
         self.is_considered_gone = false;
         // This node may hold writes that the other members never received, so it will send all its keys to
         // their replicas. A node that never had a placement list has no keys to send yet, because it only
@@ -107,7 +107,7 @@ impl Rebalance {
     /// Returns true if this node sorts first among the members that have no placement list. A process never
     /// loses its list, so this cannot be true for two members.
     fn is_first_without_list(&self) -> bool {
-        let has_list = |node: &NodeId| {
+        let has_list = |node: &ProcessId| {
             if *node == self.me {
                 return self.read_placement.is_some();
             }
@@ -119,7 +119,7 @@ impl Rebalance {
 
     /// Admits this node once it has a placement list and all other members confirm that they share that list.
     pub(super) fn admit_if_confirmed(&mut self) {
-        let is_confirmed = |node: &NodeId| *node == self.me || self.confirmed_by.contains(node);
+        let is_confirmed = |node: &ProcessId| *node == self.me || self.confirmed_by.contains(node);
         let is_admitted = self.read_placement.is_some()
             && self.current().contains(&self.me)
             && self.current().members().all(is_confirmed);

@@ -1,21 +1,21 @@
 //! The status exchange: what a node reports about its rebalance, and how it reacts to a peer's status.
 //!
 //! A status can arrive very late. For example, it may sit in the socket buffer of a hung process while the
-//! other members declare that process down and it rejoins with a new [`NodeId`]. Two fields protect against
+//! other members declare that process down and it rejoins with a new [`ProcessId`]. Two fields protect against
 //! stale statuses. Each status names the generation of the receiver that it is meant for, and it carries a
 //! sequence number, so that an older status never replaces a newer status.
 
 use super::progress::{PlacementHistory, RebalanceStatus};
 use super::state::Rebalance;
 use crate::protocol::features::FEATURE_LEVEL;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 /// The maximum number of placements accepted in a peer's status. Real placement lists are far shorter.
 const MAX_PLACEMENTS: usize = 1_000;
 
 impl Rebalance {
     /// Returns the status to send to `receiver`.
-    pub fn status_for(&self, receiver: &NodeId) -> RebalanceStatus {
+    pub fn status_for(&self, receiver: &ProcessId) -> RebalanceStatus {
         let is_leaving = self.members.leaving.contains(receiver);
         let is_receiver_gone = self.gone.contains(receiver);
         let is_known = self.current().contains(receiver) || (is_leaving && !is_receiver_gone);
@@ -69,7 +69,7 @@ impl Rebalance {
     /// These are the peers that have not reached this node's phase in the current placement, and the peers
     /// whose confirmation this node needs before it may serve. Leaving peers are always included. Their keys
     /// may be slow to arrive, and polling is then the only way to tell that they are still running.
-    pub fn lagging_peers(&self) -> Vec<NodeId> {
+    pub fn lagging_peers(&self) -> Vec<ProcessId> {
         let mut peers = self.peers();
         let reconfirmed_by = self.reconfirmed_by.as_ref();
         peers.retain(|node| {

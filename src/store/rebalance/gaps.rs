@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::progress::Phase;
 use super::state::Rebalance;
 use crate::base::location::Location;
-use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, written_at};
 
 /// The minimum time between losing a member and declaring it down, in milliseconds.
@@ -25,11 +25,11 @@ pub struct Gap {
     /// The placement by which the cluster read when it lost the members.
     pub placement: Arc<Placement>,
     /// The lost members whose keys have not returned.
-    pub lost: BTreeSet<NodeId>,
+    pub lost: BTreeSet<ProcessId>,
     /// The cluster time at which the first loss was noticed.
     pub noticed_at: i64,
     /// The lost members that may still bring their keys back. Empty if every key has another replica.
-    pub awaited: BTreeSet<NodeId>,
+    pub awaited: BTreeSet<ProcessId>,
 }
 
 impl Gap {
@@ -65,7 +65,7 @@ impl Rebalance {
             return;
         };
         let gone = read.members().filter(|node| self.is_gone(node));
-        let lost: BTreeSet<NodeId> = gone.cloned().collect();
+        let lost: BTreeSet<ProcessId> = gone.cloned().collect();
         let mut gap = Gap {
             placement: read,
             awaited: lost.clone(),
@@ -92,7 +92,7 @@ impl Rebalance {
         let known = self.placements.iter().flat_map(|known| known.members());
         let others = known.filter(|node| self.current().member_at(&node.location).is_none());
         let latest: BTreeMap<_, _> = others.map(|node| (&node.location, node.clone())).collect();
-        let lost: BTreeSet<NodeId> = latest.into_values().collect();
+        let lost: BTreeSet<ProcessId> = latest.into_values().collect();
         self.routing.gaps.push(Gap {
             placement: Arc::new(Placement::new(lost.iter().cloned())),
             awaited: lost.clone(),
@@ -124,7 +124,7 @@ impl Rebalance {
     }
 
     /// Returns true if a present member holds the keys that the process `node` held.
-    fn is_inherited(&self, node: &NodeId) -> bool {
+    fn is_inherited(&self, node: &ProcessId) -> bool {
         let members = self.current().members();
         let mut statuses = members.filter_map(|member| self.statuses.get(member));
         self.synced_as.contains(node) || statuses.any(|status| status.synced_as.contains(node))

@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::Rebalance;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 
 impl Rebalance {
     /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
@@ -47,7 +47,7 @@ impl Rebalance {
     }
 
     /// Returns the members that this node has served without, and that do not share its placement list yet.
-    pub(super) fn still_apart(&self) -> Vec<NodeId> {
+    pub(super) fn still_apart(&self) -> Vec<ProcessId> {
         if self.stops_on_split() {
             return Vec::new();
         }
@@ -59,7 +59,7 @@ impl Rebalance {
     }
 
     /// Returns the processes that may bring writes, which may include this node.
-    pub(super) fn merging_nodes(&self) -> Vec<NodeId> {
+    pub(super) fn merging_nodes(&self) -> Vec<ProcessId> {
         let mut nodes = self.peers();
         nodes.retain(|node| self.statuses.get(node).is_some_and(|it| it.brings_writes));
         if self.brings_writes() {

@@ -5,7 +5,7 @@
 //!
 //! | term | meaning |
 //! |---|---|
-//! | process | One run of a node, identified by a `NodeId`. A node that restarts is a new process. |
+//! | process | One run of a node, identified by a `ProcessId`. A node that restarts is a new process. |
 //! | placement | A set of member processes. It determines the replicas (the "owners") of every key. |
 //! | current placement | The placement of the members that this node knows at present. |
 //! | placement list | All placements from the last settled placement to the current placement. |

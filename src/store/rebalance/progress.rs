@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::gaps::Gap;
 use super::saved::{Restored, Saved};
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 
 /// How far a node has progressed in its current placement. The documentation of the `rebalance` module
 /// explains each phase.
@@ -26,7 +26,7 @@ pub enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RebalanceStatus {
     /// The node that sends the status.
-    pub sender: NodeId,
+    pub sender: ProcessId,
     /// The id of the sender's current placement.
     pub placement_id: u64,
     /// The phase that the sender has reached in its current placement.
@@ -64,7 +64,7 @@ pub struct RebalanceStatus {
     /// Whether the sender may have acknowledged writes that some of the present members never saw.
     pub brings_writes: bool,
     /// The latest processes whose keys the sender holds. They include the sender once it is synced.
-    pub synced_as: Vec<NodeId>,
+    pub synced_as: Vec<ProcessId>,
 }
 
 /// The placement list and the cluster settings, which an admitted node sends to a joining node.

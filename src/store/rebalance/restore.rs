@@ -37,7 +37,7 @@ use std::sync::Arc;
 use super::gaps::Gap;
 use super::saved::{DiskState, LostKeys, Reload, Reserve, Restored, Saved, Used};
 use super::state::Rebalance;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 
 /// The longest absence, in milliseconds, after which the cluster still accepts the keys on a node's disk. The
 /// limit of 50 minutes is safely below the hour for which the cluster remembers deletions.
@@ -126,7 +126,7 @@ impl Rebalance {
         let current = self.current();
         // A node that has already switched to the current placement has already incremented its number.
         // Incrementing it again would give the same placement different numbers on different nodes.
-        let number_of_peer = |node: &NodeId| {
+        let number_of_peer = |node: &ProcessId| {
             let status = self.statuses.get(node)?;
             let has_switched = status.read_placement_id == Some(current.id());
             Some(status.switch_number + u64::from(!has_switched))
@@ -162,7 +162,7 @@ impl Rebalance {
 
     /// Returns the missing members of the newest saved placement, if too many are missing to restore the
     /// cluster. Returns an empty list if this node is not waiting for any member.
-    pub fn missing(&self) -> Vec<NodeId> {
+    pub fn missing(&self) -> Vec<ProcessId> {
         if self.is_admitted
             || self.read_placement.is_some()
             || self.is_any_forced()
@@ -173,10 +173,11 @@ impl Rebalance {
         let Some(newest) = self.newest_saved().and_then(|saved| saved.placement) else {
             return Vec::new();
         };
-        let processes: Vec<NodeId> = self.all_saved().flat_map(|saved| saved.processes).collect();
+        let processes: Vec<ProcessId> =
+            self.all_saved().flat_map(|saved| saved.processes).collect();
         let members = newest.members();
         let member_count = members.len();
-        let missing: Vec<NodeId> = members
+        let missing: Vec<ProcessId> = members
             .filter(|node| !processes.contains(node))
             .cloned()
             .collect();
@@ -314,7 +315,7 @@ impl Rebalance {
             // A member counts as gone even if a new process runs at its address, because the new process may
             // have started with an empty disk.
             let gone = placement.members().filter(|node| self.is_gone(node));
-            let gone: Vec<NodeId> = gone.cloned().collect();
+            let gone: Vec<ProcessId> = gone.cloned().collect();
             if gone.len() >= replicas.min(placement.members().len()) {
                 lost.push((placement.clone(), gone));
             }

@@ -14,7 +14,7 @@ use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;
 use crate::protocol::features::Feature;
-use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of};
 
 /// The node that answers a read of a key.
@@ -23,7 +23,7 @@ pub enum ReadRoute {
     /// This node answers from its own table.
     Local,
     /// The read goes to another node. The fields are the id of the read placement and the replica to ask.
-    Remote(u64, NodeId),
+    Remote(u64, ProcessId),
     /// No node can answer at present, because this node is not serving or all replicas of the key are gone.
     Unavailable,
 }
@@ -32,7 +32,7 @@ pub enum ReadRoute {
 /// that it shares with later snapshots.
 #[derive(Debug, Clone)]
 pub struct Routing {
-    pub(super) me: NodeId,
+    pub(super) me: ProcessId,
     /// The replication factor. None until this node knows the cluster's setting.
     pub(super) replicas: Option<usize>,
     /// Whether only the majority side keeps serving during a network partition. None until this node
@@ -55,15 +55,15 @@ pub struct Routing {
     pub(super) is_admitted: bool,
     /// None in normal operation. After this node was isolated, the set collects the members that have
     /// confirmed that they still treat it as a peer. The node serves again once all members have confirmed.
-    pub(super) reconfirmed_by: Option<BTreeSet<NodeId>>,
+    pub(super) reconfirmed_by: Option<BTreeSet<ProcessId>>,
     /// How many times this node had been isolated when the state was last updated.
     pub(super) isolations: u64,
     /// The other processes that take part in the store. Any other process counts as gone, even a member of a
     /// discarded placement that a long-running write still refers to.
-    pub(super) active_peers: BTreeSet<NodeId>,
+    pub(super) active_peers: BTreeSet<ProcessId>,
     /// The active peers that are drained: all writes that they started before the current placement have
     /// ended.
-    pub(super) drained_peers: BTreeSet<NodeId>,
+    pub(super) drained_peers: BTreeSet<ProcessId>,
     /// Whether a peer may still have writes in progress as the primary in a placement that this node does not
     /// know.
     pub(super) has_unknown_writer: bool,
@@ -72,19 +72,19 @@ pub struct Routing {
     /// Whether this node has stored a client's write while some member was silent. All snapshots share it.
     pub(super) has_written_apart: Arc<AtomicBool>,
     /// The processes that may bring writes from another side of a network partition.
-    pub(super) merging_nodes: Vec<NodeId>,
+    pub(super) merging_nodes: Vec<ProcessId>,
     /// The members that have returned from another side, and may still be serving that side's keys.
-    pub(super) still_apart: Vec<NodeId>,
+    pub(super) still_apart: Vec<ProcessId>,
     /// The losses of the read placement, and the earlier losses whose members may still return.
     pub(super) gaps: Vec<Gap>,
     /// How often a gap has stopped waiting for a member.
     pub(super) returns: u64,
     /// The members that this node is waiting for before the cluster can be restored from disk.
-    pub(super) missing: Vec<NodeId>,
+    pub(super) missing: Vec<ProcessId>,
     /// The members that had the writes which this node has missed, if no peer has those writes.
     pub(super) lost_sources: Vec<Location>,
     /// The [feature level](crate::protocol::features) of each active peer that has sent its status.
-    pub(super) feature_levels: BTreeMap<NodeId, i32>,
+    pub(super) feature_levels: BTreeMap<ProcessId, i32>,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -93,7 +93,7 @@ pub struct Routing {
 
 impl Routing {
     /// Creates the routing state of a node that knows no other member and is not admitted.
-    pub(super) fn new(me: NodeId, replicas: Option<usize>) -> Routing {
+    pub(super) fn new(me: ProcessId, replicas: Option<usize>) -> Routing {
         let alone = Arc::new(Placement::new([me.clone()]));
         Routing {
             sequence: Arc::new(WriteSequence::new(me.clone())),
@@ -132,7 +132,7 @@ impl Routing {
     }
 
     /// Returns the id of this process.
-    pub fn me(&self) -> &NodeId {
+    pub fn me(&self) -> &ProcessId {
         &self.me
     }
 
@@ -216,7 +216,7 @@ impl Routing {
     }
 
     /// Returns true if the process is neither this node nor one of its active peers.
-    pub fn is_gone(&self, node: &NodeId) -> bool {
+    pub fn is_gone(&self, node: &ProcessId) -> bool {
         *node != self.me && !self.active_peers.contains(node)
     }
 
@@ -240,7 +240,7 @@ impl Routing {
 
     /// Returns the members that are still missing while the cluster waits to be restored from disk. The
     /// list is empty at all other times.
-    pub fn missing(&self) -> &[NodeId] {
+    pub fn missing(&self) -> &[ProcessId] {
         &self.missing
     }
 
@@ -251,12 +251,12 @@ impl Routing {
     }
 
     /// Returns the feature level of each active peer that has reported it. A peer does so while it joins.
-    pub fn feature_levels(&self) -> &BTreeMap<NodeId, i32> {
+    pub fn feature_levels(&self) -> &BTreeMap<ProcessId, i32> {
         &self.feature_levels
     }
 
     /// Returns true if `node` is this node, or has reported that it supports `feature`.
-    pub fn supports(&self, node: &NodeId, feature: Feature) -> bool {
+    pub fn supports(&self, node: &ProcessId, feature: Feature) -> bool {
         let level = self.feature_levels.get(node);
         *node == self.me || level.is_some_and(|level| feature.is_in(*level))
     }
@@ -274,7 +274,7 @@ impl Routing {
 
     /// Returns true if this node may accept a replica's acknowledgement of a write. `placement_id` identifies
     /// that replica's current placement.
-    pub fn counts_copy_at(&self, placement_id: u64) -> bool {
+    pub fn counts_ack_from(&self, placement_id: u64) -> bool {
         // The write must also reach the key's replicas in the acknowledging node's placement. This node
         // cannot tell who they are unless it knows that placement.
         let Some(placement) = self.placement(placement_id) else {
@@ -326,7 +326,7 @@ impl Routing {
         placement: &'a Placement,
         key: Key<'_>,
         replicas: usize,
-    ) -> Option<&'a NodeId> {
+    ) -> Option<&'a ProcessId> {
         let mut owners = placement.owners(key, replicas);
         owners.find(|node| !self.is_gone(node))
     }
@@ -374,13 +374,13 @@ impl Routing {
     }
 
     /// Returns the primary of `key` in the current placement, which coordinates the key's writes.
-    pub fn primary(&self, key: Key<'_>) -> Option<&NodeId> {
+    pub fn primary(&self, key: Key<'_>) -> Option<&ProcessId> {
         self.current().primary(key)
     }
 
     /// Returns true if writes may be sent to `primary`. A member that returns from another side of a network
     /// partition executes them on that side's values until it has heard of the [merge](super::merge).
-    pub fn may_forward_to(&self, primary: &NodeId) -> bool {
+    pub fn may_forward_to(&self, primary: &ProcessId) -> bool {
         !self.still_apart.contains(primary)
     }
 
@@ -443,7 +443,7 @@ impl Routing {
 
     /// Returns the replicas that a write of `key` has not reached yet, excluding replicas that are gone.
     /// When the list is empty, the write can be applied at this node.
-    pub fn targets(&self, write: &WriteTicket, key: Key<'_>) -> Vec<NodeId> {
+    pub fn targets(&self, write: &WriteTicket, key: Key<'_>) -> Vec<ProcessId> {
         let Some(replicas) = self.replicas else {
             return Vec::new();
         };
@@ -451,7 +451,7 @@ impl Routing {
         // write started. Skipping an older placement would give stale values to nodes that still read by it.
         let forgotten = write.placements.iter().filter(|old| !self.knows(old.id()));
         let placements = self.placements.iter().chain(forgotten);
-        let mut targets: Vec<NodeId> = Vec::new();
+        let mut targets: Vec<ProcessId> = Vec::new();
         for owner in placements.flat_map(|known| known.owners(key, replicas)) {
             let has_write = owner == write.sequence.coordinator() || write.acked_by.contains(owner);
             if !has_write && !targets.contains(owner) && !self.is_gone(owner) {
@@ -462,7 +462,7 @@ impl Routing {
     }
 
     /// Returns true if the process is not gone and is a replica of `key` in any placement on the list.
-    pub fn is_owner(&self, node: &NodeId, key: Key<'_>) -> bool {
+    pub fn is_owner(&self, node: &ProcessId, key: Key<'_>) -> bool {
         let replicas = self.replicas.unwrap_or(0);
         let mut placements = self.placements.iter();
         !self.is_gone(node) && placements.any(|placement| placement.owns(node, key, replicas))
@@ -488,7 +488,7 @@ impl Routing {
     ///
     /// A node that was declared down since the write started must not commit it. A node that was isolated
     /// must wait until all members confirm that they have not continued without it.
-    pub fn may_finish(&self, write: &WriteTicket) -> bool {
+    pub fn may_commit(&self, write: &WriteTicket) -> bool {
         self.coordinates(write) && self.may_replay()
     }
 

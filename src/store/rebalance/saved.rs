@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 
 /// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]
 pub struct Saved {
     /// The processes (runs of this node) whose keys the directory holds. The list has the process that saved
     /// `placement`, if it was a member, and the later processes that reached the `Synced` phase here.
-    pub processes: Vec<NodeId>,
+    pub processes: Vec<ProcessId>,
     /// The last placement that the node used for reads. None if it has never saved such a placement.
     pub placement: Option<Arc<Placement>>,
     /// The number that orders `placement` among the saved placements. A later placement has a higher number.
@@ -71,7 +71,7 @@ pub enum Reload {
 pub struct LostKeys {
     pub(super) replicas: usize,
     /// The placements that have lost keys, each with its members that are gone.
-    pub(super) lost: Vec<(Arc<Placement>, Vec<NodeId>)>,
+    pub(super) lost: Vec<(Arc<Placement>, Vec<ProcessId>)>,
 }
 
 impl LostKeys {
@@ -83,7 +83,7 @@ impl LostKeys {
         })
     }
 
-    fn gone(&self) -> impl Iterator<Item = &Vec<NodeId>> {
+    fn gone(&self) -> impl Iterator<Item = &Vec<ProcessId>> {
         self.lost.iter().map(|(_, gone)| gone)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::next_version;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
@@ -13,7 +13,7 @@ use crate::sys::{Condvar, Instant, Mutex, wait_while};
 #[derive(Debug)]
 pub struct WriteSequence {
     /// The process that coordinates the writes.
-    coordinator: NodeId,
+    coordinator: ProcessId,
     /// A short id of the coordinator. It is part of every version that the coordinator assigns.
     writer: u16,
     /// Guards the sequence numbers. The lock is only held for a lookup or an update.
@@ -41,7 +41,7 @@ impl Numbers {
 
 impl WriteSequence {
     /// Creates the sequence of a process that has not coordinated any writes yet.
-    pub fn new(coordinator: NodeId) -> WriteSequence {
+    pub fn new(coordinator: ProcessId) -> WriteSequence {
         WriteSequence {
             writer: coordinator.writer_id(),
             coordinator,
@@ -51,7 +51,7 @@ impl WriteSequence {
     }
 
     /// Returns the process that coordinates the writes.
-    pub fn coordinator(&self) -> &NodeId {
+    pub fn coordinator(&self) -> &ProcessId {
         &self.coordinator
     }
 
@@ -87,7 +87,7 @@ impl WriteSequence {
 
     /// Returns the lowest sequence number that is pending or unused. All writes with lower numbers are
     /// finished.
-    pub fn first_unfinished(&self) -> i64 {
+    pub fn first_pending(&self) -> i64 {
         self.numbers.lock().first_pending()
     }
 
@@ -97,9 +97,9 @@ impl WriteSequence {
         let mut numbers = self.numbers.lock();
         numbers.waiting += 1;
         let is_pending = |numbers: &mut Numbers| numbers.pending.contains(&number);
-        let is_finished = wait_while(&self.finished, &mut numbers, deadline.into(), is_pending);
+        let is_committed = wait_while(&self.finished, &mut numbers, deadline.into(), is_pending);
         numbers.waiting -= 1;
-        is_finished
+        is_committed
     }
 }
 
@@ -113,21 +113,21 @@ mod tests {
 
     fn sequence() -> WriteSequence {
         let location = Location::new("10.0.0.1", 1).unwrap();
-        WriteSequence::new(NodeId::new(location, 1))
+        WriteSequence::new(ProcessId::new(location, 1))
     }
 
     #[test]
     fn the_smallest_unfinished_number_grows_when_its_write_is_finished() {
         let sequence = sequence();
-        assert_eq!(sequence.first_unfinished(), 1);
+        assert_eq!(sequence.first_pending(), 1);
         let numbers = [sequence.begin(), sequence.begin(), sequence.begin()];
         assert_eq!(numbers, [1, 2, 3]);
         sequence.finish(2);
-        assert_eq!(sequence.first_unfinished(), 1);
+        assert_eq!(sequence.first_pending(), 1);
         sequence.finish(1);
-        assert_eq!(sequence.first_unfinished(), 3);
+        assert_eq!(sequence.first_pending(), 3);
         sequence.finish(3);
-        assert_eq!(sequence.first_unfinished(), 4);
+        assert_eq!(sequence.first_pending(), 4);
     }
 
     #[test]

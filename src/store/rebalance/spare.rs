@@ -4,7 +4,7 @@ use std::iter;
 
 use super::Routing;
 use crate::base::location::Location;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 
 impl Routing {
     /// Returns true if every key keeps a replica without `member`, and if a store with `--on-split stop` keeps
@@ -23,7 +23,7 @@ impl Routing {
         let Some(read) = self.read_placement() else {
             return *member == self.me().location;
         };
-        let remains = |node: &NodeId| {
+        let remains = |node: &ProcessId| {
             node.location != *member && !self.is_gone(node) && is_running(&node.location)
         };
 

@@ -10,7 +10,7 @@ use super::routing::Routing;
 use super::saved::{DiskState, Restored};
 use super::ticket::WriteCounter;
 use crate::base::location::Location;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::Cursor;
 
 /// The replication factor that a cluster uses unless a node requires a different value.
@@ -20,11 +20,11 @@ pub const DEFAULT_REPLICAS: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberSnapshot {
     /// This process.
-    pub me: NodeId,
+    pub me: ProcessId,
     /// The members on the ring. This node is not included while it is leaving.
-    pub live: BTreeSet<NodeId>,
+    pub live: BTreeSet<ProcessId>,
     /// The members that have left the ring but still reply to calls.
-    pub leaving: BTreeSet<NodeId>,
+    pub leaving: BTreeSet<ProcessId>,
 }
 
 /// The mechanism that decides which processes are members.
@@ -56,7 +56,7 @@ pub struct Rebalance {
     pub(super) members: MemberSnapshot,
     pub(super) authority: Authority,
     /// The leaving members that have stopped replying.
-    pub(super) gone: BTreeSet<NodeId>,
+    pub(super) gone: BTreeSet<ProcessId>,
     /// Whether a member has continued without this node, because this node was leaving and did not reply.
     pub(super) is_considered_gone: bool,
     /// Whether this node has ever known another member.
@@ -68,9 +68,9 @@ pub struct Rebalance {
     /// disk.
     pub(super) offers_all: bool,
     /// The members that have confirmed that they treat this node as a peer and share its placement list.
-    pub(super) confirmed_by: BTreeSet<NodeId>,
+    pub(super) confirmed_by: BTreeSet<ProcessId>,
     /// The latest status received from each member.
-    pub(super) statuses: BTreeMap<NodeId, RebalanceStatus>,
+    pub(super) statuses: BTreeMap<ProcessId, RebalanceStatus>,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
     pub(super) changes: u64,
     /// Whether requests can see a routing snapshot that has the current write counter. From then on, new
@@ -84,12 +84,12 @@ pub struct Rebalance {
     /// The id of the current attempt to copy keys.
     pub(super) attempt_id: AttemptId,
     /// The position of the next page to request from each source, or None if the source has sent everything.
-    pub(super) sources: BTreeMap<NodeId, Option<Cursor>>,
+    pub(super) sources: BTreeMap<ProcessId, Option<Cursor>>,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
     /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
     /// that has reached the `Synced` phase.
-    pub(super) synced_as: Vec<NodeId>,
+    pub(super) synced_as: Vec<ProcessId>,
     /// The members that are running or may come back with their keys.
     pub(super) expected_members: BTreeSet<Location>,
     /// The cluster time at which the caller last reported those members.
@@ -110,7 +110,7 @@ pub struct Rebalance {
 impl Rebalance {
     /// Creates the state of a node that knows no other member and is not admitted. `replicas` is the
     /// replication factor that the node requires. With None, it accepts the cluster's setting.
-    pub fn new(me: NodeId, replicas: Option<usize>) -> Rebalance {
+    pub fn new(me: ProcessId, replicas: Option<usize>) -> Rebalance {
         let live = BTreeSet::from([me.clone()]);
         Rebalance {
             members: MemberSnapshot {
@@ -174,7 +174,7 @@ impl Rebalance {
 
     /// Returns the other processes that take part: the live members, and the leaving members that still
     /// reply.
-    pub fn peers(&self) -> Vec<NodeId> {
+    pub fn peers(&self) -> Vec<ProcessId> {
         let leaving = self.members.leaving.iter();
         let leaving = leaving.filter(|node| !self.gone.contains(*node));
         let all = self.members.live.iter().chain(leaving);
@@ -182,7 +182,7 @@ impl Rebalance {
     }
 
     /// Returns true if the process is down. A process that is leaving does not count as down.
-    pub fn is_down(&self, node: &NodeId) -> bool {
+    pub fn is_down(&self, node: &ProcessId) -> bool {
         !self.members.live.contains(node) && !self.members.leaving.contains(node)
     }
 
@@ -253,7 +253,7 @@ impl Rebalance {
     }
 
     /// Returns true if `node` has reported at least `phase` for the current placement.
-    pub(super) fn has_reached(&self, node: &NodeId, phase: Phase) -> bool {
+    pub(super) fn has_reached(&self, node: &ProcessId, phase: Phase) -> bool {
         let current = self.current().id();
         let status = self.statuses.get(node);
         status.is_some_and(|status| status.placement_id == current && status.phase >= phase)

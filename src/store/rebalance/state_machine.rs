@@ -10,13 +10,13 @@ use super::progress::Phase;
 use super::saved::Saved;
 use super::state::{Authority, MemberSnapshot, Rebalance};
 use crate::base::location::Location;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 
 /// The maximum number of processes (runs of this node) that a status or a data directory lists.
 const MAX_PROCESSES: usize = 16;
 
 /// Returns the latest `processes`, followed by `me`.
-fn with_process(processes: &[NodeId], me: &NodeId) -> Vec<NodeId> {
+fn with_process(processes: &[ProcessId], me: &ProcessId) -> Vec<ProcessId> {
     let mut processes = processes.to_vec();
     processes.retain(|process| process != me);
     processes.push(me.clone());
@@ -114,7 +114,7 @@ impl Rebalance {
 
     /// Records that a call to `node` has failed, which marks the node as gone if it is leaving. Returns
     /// true if this call marked it as gone. The call has no effect if the members are chosen by consensus.
-    pub fn mark_gone(&mut self, node: &NodeId) -> bool {
+    pub fn mark_gone(&mut self, node: &ProcessId) -> bool {
         let is_news = !self.is_agreed
             && self.members.leaving.contains(node)
             && self.gone.insert(node.clone());
@@ -232,7 +232,7 @@ impl Rebalance {
         self.routing.merging_nodes = self.merging_nodes();
         self.routing.still_apart = self.still_apart();
         self.routing.lost_sources = self.lost_sources();
-        let level = |node: &NodeId| Some((node.clone(), self.statuses.get(node)?.feature_level));
+        let level = |node: &ProcessId| Some((node.clone(), self.statuses.get(node)?.feature_level));
         self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
@@ -314,7 +314,7 @@ impl Rebalance {
     }
 
     /// Returns true if the peer may have used a placement that is not on this node's list.
-    fn may_have_unknown_placement(&self, node: &NodeId) -> bool {
+    fn may_have_unknown_placement(&self, node: &ProcessId) -> bool {
         let Some(status) = self.statuses.get(node) else {
             // The peer has not reported its list. If it is a member of the oldest placement, assume that it
             // has used a placement that this node does not know.

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use super::{MemberSnapshot, Phase, Rebalance};
 use crate::base::location::Location;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::store::partitions::quorum::Quorum;
 
-fn node(port: u16, generation: i64) -> NodeId {
-    NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)
+fn node(port: u16, generation: i64) -> ProcessId {
+    ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
 }
 
-fn rebalance(me: &NodeId) -> Rebalance {
+fn rebalance(me: &ProcessId) -> Rebalance {
     let mut rebalance = Rebalance::new(me.clone(), Some(2));
     rebalance.mark_joined();
     rebalance
@@ -23,7 +23,7 @@ fn bootstrap(rebalance: &mut Rebalance) {
     rebalance.on_published();
 }
 
-fn update(rebalance: &mut Rebalance, me: &NodeId, live: &[&NodeId]) {
+fn update(rebalance: &mut Rebalance, me: &ProcessId, live: &[&ProcessId]) {
     rebalance.update_members(MemberSnapshot {
         me: me.clone(),
         live: live.iter().copied().cloned().collect(),
@@ -33,7 +33,7 @@ fn update(rebalance: &mut Rebalance, me: &NodeId, live: &[&NodeId]) {
 }
 
 /// Returns a settled cluster of two nodes, in which the first node bootstrapped and the second node joined.
-fn two_settled(one: &NodeId, other: &NodeId) -> (Rebalance, Rebalance) {
+fn two_settled(one: &ProcessId, other: &ProcessId) -> (Rebalance, Rebalance) {
     let (mut first, mut second) = (rebalance(one), rebalance(other));
     bootstrap(&mut first);
     update(&mut first, one, &[one, other]);

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicUsize, fence};
 
 use super::sequence::WriteSequence;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 
 /// Counts the writes in progress that started under the same current placement.
 #[derive(Debug, Default)]
@@ -35,12 +35,12 @@ pub struct WriteTicket {
     /// The placement list at the time when the write started.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
     /// The other replicas that have acknowledged the write.
-    pub(super) acked_by: Vec<NodeId>,
+    pub(super) acked_by: Vec<ProcessId>,
 }
 
 impl WriteTicket {
     /// Records that `node` has acknowledged the write.
-    pub fn add_ack(&mut self, node: NodeId) {
+    pub fn add_ack(&mut self, node: ProcessId) {
         self.acked_by.push(node);
     }
 

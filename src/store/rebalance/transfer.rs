@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::progress::Phase;
 use super::state::{AttemptId, Rebalance};
-use crate::protocol::placement::{Key, NodeId, Placement};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::stripes::Cursor;
 use crate::store::table::Digests;
 
@@ -19,7 +19,7 @@ use crate::store::table::Digests;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pull {
     /// The node that requests the page.
-    pub puller: NodeId,
+    pub puller: ProcessId,
     /// The id of the puller's current placement. The source refuses the request if its own placement differs.
     pub placement_id: u64,
     /// The id of the puller's read placement, if the puller holds all its keys in that placement. The source
@@ -27,7 +27,7 @@ pub struct Pull {
     pub read_placement_id: Option<u64>,
     /// The processes that the puller considers gone. A key that one of them would have sent is sent by the
     /// key's next replica instead.
-    pub down: Vec<NodeId>,
+    pub down: Vec<ProcessId>,
     /// The position in the source's table at which the page starts.
     pub cursor: Cursor,
     /// Hashes of the puller's entries for the [`SharedKeys`], so that the source can skip identical entries.
@@ -105,13 +105,13 @@ impl TransferFilter {
 impl SourceView {
     fn new(
         placement: &Arc<Placement>,
-        me: &NodeId,
-        puller: &NodeId,
-        down: &[NodeId],
+        me: &ProcessId,
+        puller: &ProcessId,
+        down: &[ProcessId],
     ) -> SourceView {
         // All sources use the puller's list of gone processes instead of their own, so that they agree on who
         // sends each key. If they disagreed, each could leave a key for another source to send.
-        let is_gone = |node: &NodeId| node != me && down.contains(node);
+        let is_gone = |node: &ProcessId| node != me && down.contains(node);
         SourceView {
             me: placement.index_of(me),
             puller: placement.index_of(puller),
@@ -140,12 +140,12 @@ impl SourceView {
 impl Rebalance {
     /// Returns the next page request for each source that has not sent everything yet. The list is empty
     /// unless this node is in the drained phase.
-    pub fn pulls(&self) -> Vec<(NodeId, Pull)> {
+    pub fn pulls(&self) -> Vec<(ProcessId, Pull)> {
         let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
             return Vec::new();
         };
         let members = self.placements.iter().flat_map(|known| known.members());
-        let down: Vec<NodeId> = members.filter(|node| self.is_gone(node)).cloned().collect();
+        let down: Vec<ProcessId> = members.filter(|node| self.is_gone(node)).cloned().collect();
         // Naming a read placement tells the sources to skip the keys that it assigns to this node. Just after
         // starting or adopting a placement list, this node may lack those keys, so it names no placement.
         let read_placement_id = if self.holds_read_placement || !read.contains(&self.me) {
@@ -180,7 +180,7 @@ impl Rebalance {
 
     /// Records that a page from `source` has been applied. `next` is the start of the next page, or None if
     /// this was the last page.
-    pub fn pulled(&mut self, attempt_id: AttemptId, source: &NodeId, next: Option<Cursor>) {
+    pub fn pulled(&mut self, attempt_id: AttemptId, source: &ProcessId, next: Option<Cursor>) {
         // The transfer may have restarted while the page was in flight. Accepting the old cursor would
         // skip keys that the new attempt needs, or even mark the source as complete.
         if attempt_id == self.attempt_id && self.phase == Phase::Drained {
@@ -192,7 +192,7 @@ impl Rebalance {
 
     /// Returns the keys that both this node and `other` replicate, or None if either node is not in the
     /// current placement or the replication factor is unknown.
-    pub fn shared_keys(&self, other: &NodeId) -> Option<SharedKeys> {
+    pub fn shared_keys(&self, other: &ProcessId) -> Option<SharedKeys> {
         let current = self.current();
         Some(SharedKeys {
             replicas: self.replicas?,
@@ -248,8 +248,8 @@ mod tests {
     use super::*;
     use crate::base::location::Location;
 
-    fn node(port: u16) -> NodeId {
-        NodeId::new(Location::new("127.0.0.1", port).unwrap(), 1)
+    fn node(port: u16) -> ProcessId {
+        ProcessId::new(Location::new("127.0.0.1", port).unwrap(), 1)
     }
 
     /// Returns the filter that `source` applies for `puller` when a fifth node joins four nodes.

@@ -13,7 +13,7 @@ use super::status_exchange::POLL_INTERVAL;
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::membership::Status;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::cluster::view::View;
 use crate::store::legacy::LegacyNodes;
 use crate::store::rebalance::Phase;
@@ -174,8 +174,8 @@ impl Handoff<'_> {
     fn may_have_only_copy(&self) -> bool {
         let routing = self.view.routing().clone();
         let replicas = routing.replicas().unwrap_or(1);
-        let is_other = |node: &&NodeId| node.location != routing.me().location;
-        let others: Vec<&NodeId> = self.holders.members().filter(is_other).collect();
+        let is_other = |node: &&ProcessId| node.location != routing.me().location;
+        let others: Vec<&ProcessId> = self.holders.members().filter(is_other).collect();
         // A node can lose its quorum before gossip has declared the unreachable members down.
         let awaited = self.view.agreement.awaited();
         let is_down = |at| self.view.node.is_down(at) || awaited.contains(at);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::base::error::Error;
 use crate::membership::Status;
 use crate::node::Node;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
@@ -128,9 +128,9 @@ impl Host for Members {
 fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     let snapshot = node.snapshot();
     let members = MemberSnapshot {
-        me: NodeId::from(&snapshot.own),
-        live: snapshot.live.iter().map(NodeId::from).collect(),
-        leaving: snapshot.leaving.iter().map(NodeId::from).collect(),
+        me: ProcessId::from(&snapshot.own),
+        live: snapshot.live.iter().map(ProcessId::from).collect(),
+        leaving: snapshot.leaving.iter().map(ProcessId::from).collect(),
     };
     (
         Authority::Gossip {

@@ -17,7 +17,7 @@ use super::source::MIN_COMPARED_BY_STRIPE;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::scan::pages::yield_to_clients;
 use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::peers::Peers;
@@ -96,7 +96,7 @@ impl Puller {
     ///
     /// The sources are normally called in parallel. While the nodes are busy serving clients, pages are
     /// copied one at a time, with a pause after each page.
-    pub fn pull_from(&self, sources: &[NodeId]) {
+    pub fn pull_from(&self, sources: &[ProcessId]) {
         let slowly = self.should_pull_slowly();
         let parallel = if slowly { 1 } else { PARALLEL };
         parallel_map(sources, parallel, |source| {
@@ -127,7 +127,7 @@ impl Puller {
 
     /// Copies one page from `source`. Returns true if the page was applied, so that the caller can request
     /// the next page at once. Updates `comparison` with what the page shows about the source.
-    fn pull_page(&self, source: &NodeId, comparison: &mut Comparison) -> bool {
+    fn pull_page(&self, source: &ProcessId, comparison: &mut Comparison) -> bool {
         // The attempt id and the cursor are read under one lock, so that they belong to the same attempt.
         let (attempt_id, pull) = {
             let rebalance = self.view.rebalance();
@@ -200,7 +200,7 @@ impl Puller {
 
     /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth
     /// comparing.
-    fn add_digests(&self, source: &NodeId, pull: &mut Pull, comparison: Comparison) {
+    fn add_digests(&self, source: &ProcessId, pull: &mut Pull, comparison: Comparison) {
         let recovered = self.storage.recovered.load_full();
         let (offers_all, shared) = {
             let rebalance = self.view.rebalance();
@@ -235,7 +235,7 @@ impl Puller {
 
     /// Loads the recovered entries of the buckets in `same` into the table. The source has not sent these
     /// buckets because their digests matched, so the keys would otherwise be missing.
-    fn restore_matching_buckets(&self, source: &NodeId, same: &BTreeSet<usize>) {
+    fn restore_matching_buckets(&self, source: &ProcessId, same: &BTreeSet<usize>) {
         let recovered = self.storage.recovered.load_full();
         let shared = self.view.rebalance().shared_keys(source);
         let (Some(recovered), Some(shared)) = (recovered, shared) else {

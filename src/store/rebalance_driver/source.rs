@@ -79,7 +79,7 @@ impl PageSource {
         // If this node was isolated before or during the scan, the other members may have continued without
         // it, and the page may be stale. The page must not contain pending writes either, because the puller
         // would treat them as committed although they may still be rolled back.
-        if !self.view.is_current(&routing) || !self.lookup.are_committed(&page.unfinished) {
+        if !self.view.is_current(&routing) || !self.lookup.are_committed(&page.pending) {
             return None;
         }
         self.throttle.record_page(&page);

@@ -16,7 +16,7 @@ use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -139,7 +139,7 @@ impl StatusExchange {
     }
 
     /// Sends this node's status to `peer` and processes the status in its reply.
-    fn exchange_status(&self, peer: &NodeId) {
+    fn exchange_status(&self, peer: &ProcessId) {
         let (status, wants_history, asked_at) = {
             let rebalance = self.view.rebalance();
             let status = rebalance.status_for(peer);
@@ -174,7 +174,7 @@ impl StatusExchange {
     /// had been isolated when it sent the request.
     fn on_status_reply(
         &self,
-        peer: &NodeId,
+        peer: &ProcessId,
         asked_at: u64,
         status: RebalanceStatus,
         history: Option<PlacementHistory>,

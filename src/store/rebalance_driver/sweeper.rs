@@ -16,7 +16,7 @@ use crate::base::plural::counted;
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::view::View;
-use crate::store::durable::row::Change;
+use crate::store::durable::row::RowWrite;
 use crate::store::legacy::LegacyNodes;
 use crate::store::replica_reads::Lookup;
 use crate::store::replication::receiver::ReplicaReceiver;
@@ -124,7 +124,7 @@ impl Sweeper {
             });
             let is_kept = !is_expired && current.owns(me, key, replicas);
             if !is_kept && self.storage.disk().is_durable() {
-                removed.borrow_mut().push(Change::remove(key));
+                removed.borrow_mut().push(RowWrite::remove(key));
             }
             is_kept
         };

@@ -27,7 +27,7 @@ use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::base::retry::until_done;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::versions::Entry;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
@@ -57,7 +57,7 @@ struct RemoteKey<'a> {
     /// The placement by which the read was routed.
     placement_id: u64,
     /// The first live replica of the key in that placement.
-    replica: NodeId,
+    replica: ProcessId,
     /// Whether the read is being repeated because an earlier reply had no room for the value.
     is_repeated: bool,
 }
@@ -173,7 +173,7 @@ impl Lookup {
     pub fn start_read(
         &self,
         key: &[u8],
-        (placement_id, replica): (u64, NodeId),
+        (placement_id, replica): (u64, ProcessId),
         on_answer: impl FnOnce(Answer) + Send + 'static,
     ) {
         let request = ReadRequest {
@@ -319,7 +319,7 @@ impl Lookup {
                 // A pending write may still be rolled back or lost, and a value that was read must not
                 // disappear. The table is read again after the wait, because the entry may have been
                 // replaced.
-                Some(held) if !held.is_finished => {
+                Some(held) if !held.is_committed => {
                     if !self.wait_for_write(key, held.entry.version) {
                         return None;
                     }
@@ -352,7 +352,7 @@ impl Lookup {
     /// Returns false if the write is still pending then or the call fails. Also returns false if the
     /// coordinator is gone and the replicas have yet to complete (replay) the write.
     pub fn wait_for_write(&self, key: Key<'_>, version: i64) -> bool {
-        let is_gone = |node: &NodeId| self.view.routing().is_gone(node);
+        let is_gone = |node: &ProcessId| self.view.routing().is_gone(node);
         let pending = &self.storage.pending;
         let Some((coordinator, sequence)) = pending.coordinator(key.bytes, version, is_gone) else {
             // Either the write is committed, or it has only just arrived and is in the table but not yet
@@ -395,7 +395,7 @@ impl Lookup {
         &self,
         key: Key<'_>,
         version: i64,
-        coordinator: &NodeId,
+        coordinator: &ProcessId,
         sequence: i64,
     ) -> bool {
         // If a later write has replaced this write in the table, wait for the later write instead. This
@@ -404,7 +404,7 @@ impl Lookup {
         if let Some(later) = self.storage.table.look_up(key)
             && later.entry.version > version
         {
-            let has_ended = later.is_finished || self.wait_for_write(key, later.entry.version);
+            let has_ended = later.is_committed || self.wait_for_write(key, later.entry.version);
             if has_ended {
                 self.storage
                     .pending

@@ -16,7 +16,7 @@ use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::request::WriteReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -40,7 +40,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 struct Target {
     /// The position of the key's execution in the round's list.
     index: usize,
-    replica: NodeId,
+    replica: ProcessId,
     /// The version of the key's last write at the time of sending.
     version: i64,
 }
@@ -239,7 +239,7 @@ impl Coordinator {
             let is_replicated = execution.writes.targets(&routing).is_empty();
             // A node that has lost its lease or its contact with the cluster may already have been replaced.
             // It must check that itself, because the key may have no other replica to reject the write.
-            let may_commit = routing.may_finish(execution.writes.ticket());
+            let may_commit = routing.may_commit(execution.writes.ticket());
             if is_replicated && execution.writes.is_superseded() {
                 self.abandon(&execution.writes);
                 let repeated =
@@ -275,7 +275,7 @@ impl Coordinator {
         // there. A conditional write is the exception, because its value was copied from the legacy node. A
         // client of the legacy node wrote that value, so it must stay there.
         if writes.refusal().is_some() && !writes.is_conditional() {
-            self.legacy.on_undone(key, writes.version());
+            self.legacy.on_rolled_back(key, writes.version());
         }
         if execution.replay_of.is_some() {
             end_replay(&self.storage, &execution);
@@ -319,7 +319,7 @@ impl Coordinator {
     ///
     /// The records must travel both ways. This node must learn which replicas the key has in the other node's
     /// placement, and the other node must learn which processes are gone.
-    fn catch_up_with(&self, replica: &NodeId) {
+    fn catch_up_with(&self, replica: &ProcessId) {
         match self.view.node.push_pull(&replica.location) {
             Ok(_) => drop(self.view.wait_for_members(CATCH_UP_TIMEOUT)),
             Err(e) => debug!(
@@ -356,7 +356,7 @@ fn first_failure(
     // iterator.
     for result in results {
         let is_ack = match result {
-            ReplicaResult::Stored(placement_id) => routing.counts_copy_at(placement_id),
+            ReplicaResult::Stored(placement_id) => routing.counts_ack_from(placement_id),
             _ => false,
         };
         if !is_ack && failure.is_none() {

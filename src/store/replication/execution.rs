@@ -4,10 +4,10 @@
 use smallvec::{SmallVec, smallvec};
 
 use super::key_writes::KeyWrites;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
-use crate::store::durable::row::Change;
+use crate::store::durable::row::RowWrite;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::sys::Instant;
 
@@ -28,7 +28,7 @@ pub(crate) struct Execution {
     pub appended: Appended,
     /// Set if this node is completing (replaying) a dead coordinator's write. It holds that coordinator and
     /// the sequence number that the coordinator gave the write.
-    pub replay_of: Option<(NodeId, i64)>,
+    pub replay_of: Option<(ProcessId, i64)>,
 }
 
 /// Identifies an entry that has been queued for this node's disk.
@@ -43,7 +43,7 @@ pub(crate) struct Appended {
 impl Execution {
     /// Creates an execution that completes (replays) a pending write of `coordinator`, which is gone.
     /// `sequence` is the number that the coordinator gave the write.
-    pub fn replay(writes: KeyWrites, coordinator: NodeId, sequence: i64) -> Execution {
+    pub fn replay(writes: KeyWrites, coordinator: ProcessId, sequence: i64) -> Execution {
         Execution {
             // This node queued the entry for its disk when it received the write as a replica.
             appended: Appended {
@@ -97,14 +97,14 @@ impl Execution {
     }
 
     /// Returns the change that stores the last write on disk, or None if that change is already queued.
-    pub fn unsaved_change(&self) -> Option<Change> {
+    pub fn unsaved_change(&self) -> Option<RowWrite> {
         let last = self.writes.writes().last()?;
         // Compare versions, because a write that was given a new version or rolled back must be saved again.
         if self.appended.version == last.entry.version {
             return None;
         }
         let result = last.id.map(|id| (id, last.outcome));
-        Some(Change::write(self.writes.key(), &last.entry, result))
+        Some(RowWrite::write(self.writes.key(), &last.entry, result))
     }
 
     /// Detaches the writes from their requests. The callers are told to retry, and a retry finds the result

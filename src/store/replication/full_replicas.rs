@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use super::key_writes::KeyWrites;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::store::cluster::peers::Peers;
 use crate::store::rebalance::Routing;
 
@@ -27,12 +27,12 @@ enum Shortage {
 
 /// Requests read the map without taking a lock.
 #[derive(Default)]
-pub(crate) struct FullReplicas(ArcSwap<BTreeMap<NodeId, Shortage>>);
+pub(crate) struct FullReplicas(ArcSwap<BTreeMap<ProcessId, Shortage>>);
 
 impl FullReplicas {
     /// Records that a replica has rejected a write with `error`. A lack of memory matters only if the write
     /// could not be rolled back. Otherwise the replica can judge each write by itself.
-    pub fn on_rejected(&self, replica: &NodeId, error: &StoreError, is_rolling_back: bool) {
+    pub fn on_rejected(&self, replica: &ProcessId, error: &StoreError, is_rolling_back: bool) {
         let reason = error.reason().to_owned();
         if error.is_disk_full() {
             self.set(replica, Some(Shortage::Disk(reason)));
@@ -70,7 +70,7 @@ impl FullReplicas {
     }
 
     /// Stores what `node` lacks, or removes the node if `shortage` is None.
-    fn set(&self, node: &NodeId, shortage: Option<Shortage>) {
+    fn set(&self, node: &ProcessId, shortage: Option<Shortage>) {
         self.0.rcu(|full| {
             let mut full = BTreeMap::clone(full);
             // Comparing locations also removes the entries of earlier processes at the same address.

@@ -42,9 +42,9 @@ use std::sync::Arc;
 use smallvec::{SmallVec, smallvec};
 
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::placement::{Key, KeyBytes, NodeId};
+use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
-use crate::protocol::versions::{Entry, undo_of};
+use crate::protocol::versions::{Entry, rollback_of};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replicated_write::{PendingWrite, Sum};
 use crate::store::storage::pending_writes::PendingEntry;
@@ -96,7 +96,7 @@ enum State {
     /// This process is replicating an existing entry under its existing version.
     Replaying {
         /// The replicas that have stored the entry. Replicas that reported a newer version are not listed.
-        kept_by: Vec<NodeId>,
+        kept_by: Vec<ProcessId>,
         /// True if this node or another replica has a newer version of the key.
         is_superseded: bool,
     },
@@ -295,7 +295,7 @@ impl KeyWrites {
     }
 
     /// Returns the other live replicas that have not acknowledged the writes yet.
-    pub fn targets(&self, routing: &Routing) -> Vec<NodeId> {
+    pub fn targets(&self, routing: &Routing) -> Vec<ProcessId> {
         routing.targets(&self.ticket, self.key())
     }
 
@@ -306,7 +306,7 @@ impl KeyWrites {
 
     /// Records that `replica` has stored all the writes. `version` is the value that
     /// [`version`](KeyWrites::version) returned when the writes were sent.
-    pub fn add_ack(&mut self, replica: NodeId, version: i64) {
+    pub fn add_ack(&mut self, replica: ProcessId, version: i64) {
         // Another reply in the same round may have given the writes new versions or started a rollback. In
         // that case this replica has stored an outdated entry, so it must be sent the writes again.
         if version != self.version() {
@@ -320,7 +320,7 @@ impl KeyWrites {
 
     /// Handles the reply that `replica` has a newer `version` of the key, which another coordinator wrote.
     /// `now` is the cluster time in milliseconds, which is used if the writes need new versions.
-    pub fn on_newer(&mut self, replica: &NodeId, version: i64, now: i64) {
+    pub fn on_newer(&mut self, replica: &ProcessId, version: i64, now: i64) {
         let own_version = self.version();
         match &mut self.state {
             State::Writing {
@@ -405,7 +405,7 @@ impl KeyWrites {
     fn renumber_above(&mut self, version: i64, now: i64) {
         // The write that has `version` may still be rolled back, and its rollback would get a larger
         // version. The new versions must be larger than that one too.
-        let mut newest = undo_of(version);
+        let mut newest = rollback_of(version);
         for write in &mut self.writes {
             newest = self.ticket.sequence().next_version(now, newest);
             write.entry.version = newest;
@@ -434,7 +434,7 @@ impl KeyWrites {
         // A rollback gets the version directly after the write that it cancels. It therefore replaces the
         // cancelled writes at every replica, but never replaces a later write.
         let entry = Entry {
-            version: undo_of(self.version()),
+            version: rollback_of(self.version()),
             value: before.value,
         };
         // Each write keeps its id, so that the replicas replace its cached result with "rolled back".
@@ -518,7 +518,7 @@ impl KeyWrites {
             && entry.version > self.version()
             && let [write] = &mut self.writes[..]
         {
-            if entry.version == undo_of(write.entry.version) {
+            if entry.version == rollback_of(write.entry.version) {
                 write.outcome.is_undone = true;
             }
             // Keep the write id only if the newer entry is the rollback of this write. Any other entry comes

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, Rejection, ReplicateResult};
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::wire::to_read_result;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::skipped::Skipped;
-use crate::store::durable::row::Change;
+use crate::store::durable::row::RowWrite;
 use crate::store::partitions::losses::PartitionLosses;
-use crate::store::peer_wire::from_copy;
+use crate::store::peer_wire::decode_replicated;
 use crate::store::replicated_write::ids_of;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
@@ -72,7 +72,7 @@ impl ReplicaReceiver {
     /// continued without the sender.
     pub fn apply_replicated(
         &self,
-        primary: &NodeId,
+        primary: &ProcessId,
         writes: Vec<wire::Copy>,
         placement_id: u64,
         committed_before: i64,
@@ -117,7 +117,7 @@ impl ReplicaReceiver {
                 });
             }
         }
-        for committed in pending.finish_before(committed_before) {
+        for committed in pending.commit_before(committed_before) {
             self.storage
                 .table
                 .finish(committed.key(), committed.version);
@@ -144,11 +144,11 @@ impl ReplicaReceiver {
         &self,
         encoded: wire::Copy,
         pending: &mut PendingGuard,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<RowWrite>,
         skipped: &mut Vec<Skipped>,
     ) -> Result<(), Box<Rejection>> {
-        let (key, write) =
-            from_copy(encoded).map_err(|reason| rejected(RefusalKind::Invalid.because(reason)))?;
+        let (key, write) = decode_replicated(encoded)
+            .map_err(|reason| rejected(RefusalKind::Invalid.because(reason)))?;
         let (key, version) = (Key::new(&key), write.entry.version);
         let cache_results = || {
             for id in ids_of(write.id, &write.sums) {
@@ -177,9 +177,9 @@ impl ReplicaReceiver {
         let mut change = None;
         if self.storage.disk().is_durable() {
             let result = write.id.map(|id| (id, write.outcome));
-            change = Some(Change::write(key, &write.entry, result));
+            change = Some(RowWrite::write(key, &write.entry, result));
         }
-        let (applied, previous_version) = self.storage.table.swap_in_copy(key, write.entry);
+        let (applied, previous_version) = self.storage.table.swap_in_replicated(key, write.entry);
         skipped.extend(
             self.dedup
                 .skipped(key, write.replaces, previous_version, version),
@@ -249,7 +249,7 @@ impl ReplicaReceiver {
     fn reject_as_outdated(&self, key: Key<'_>, newer: i64, must_keep: bool) -> Box<Rejection> {
         let mut committed = None;
         if let Some(held) = self.storage.table.look_up(key)
-            && held.is_finished
+            && held.is_committed
             && must_keep
         {
             committed = Some(to_read_result(Some(held.entry)));

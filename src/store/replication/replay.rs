@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::rebalance::Routing;
@@ -61,7 +61,7 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
 }
 
 /// Returns the sequence numbers of the writes of `coordinator` that are already being replayed.
-fn replays_in_progress(executions: &[Execution], coordinator: &NodeId) -> BTreeSet<i64> {
+fn replays_in_progress(executions: &[Execution], coordinator: &ProcessId) -> BTreeSet<i64> {
     executions
         .iter()
         .filter_map(|execution| execution.replay_of.as_ref())
@@ -83,7 +83,7 @@ pub(super) fn on_superseded(
     // here, they would mark the outdated write as committed and serve it to readers.
     if replay.writes.is_kept(routing) {
         let held = storage.table.look_up(replay.writes.key());
-        let committed = held.filter(|held| held.is_finished).map(|held| held.entry);
+        let committed = held.filter(|held| held.is_committed).map(|held| held.entry);
         let ticket = view.take_tickets(Routing::begin_replay);
         let spare_ticket = replay.writes.replay_again(ticket, committed);
         view.return_ticket(spare_ticket);

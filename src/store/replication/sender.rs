@@ -9,13 +9,13 @@ use crate::base::batches::batches;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
 use crate::rpc::fanout::call_all;
 use crate::store::cluster::peers::Peers;
-use crate::store::peer_wire::to_copy;
+use crate::store::peer_wire::encode_replicated;
 use crate::store::replicated_write::PendingWrite;
 
 /// The maximum size of the writes in one message, in bytes, unless a single write is larger. At this size the
@@ -29,7 +29,7 @@ const OVERHEAD: usize = 32;
 const SUM_SIZE: usize = 38;
 
 /// One write for one replica. The fields are the replica, the group that the write belongs to, and the write.
-pub(super) type Outgoing<'a> = (&'a NodeId, &'a KeyWrites, &'a PendingWrite);
+pub(super) type Outgoing<'a> = (&'a ProcessId, &'a KeyWrites, &'a PendingWrite);
 
 /// A replica's response to one write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,10 +127,10 @@ fn send_message(
     let sequence = first_writes.ticket().sequence();
     let coordinator = sequence.coordinator().into();
     // Each message also reports which earlier writes are committed, so a commit needs no message of its own.
-    let committed_before = sequence.first_unfinished();
+    let committed_before = sequence.first_pending();
     let encoded = indexes.iter().map(|index| {
         let (_, writes, write) = outgoing[*index];
-        to_copy(writes.key().bytes.to_vec(), write)
+        encode_replicated(writes.key().bytes.to_vec(), write)
     });
     client.send(|sender| {
         sender.replicate(

@@ -25,7 +25,7 @@ use crate::protocol::versions::Entry;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
 use crate::store::durable::room::Need;
-use crate::store::durable::row::{Change, STORED_OVERHEAD};
+use crate::store::durable::row::{RowWrite, STORED_OVERHEAD};
 use crate::store::table::{Page, Table, Usage};
 
 /// This node's data. Shared between threads; each field does its own locking.
@@ -105,7 +105,7 @@ impl Storage {
         }
         // The change is encoded first, because the table takes ownership of the entry.
         let is_durable = self.disk().is_durable();
-        let change = is_durable.then(|| Change::write(key, &entry, None));
+        let change = is_durable.then(|| RowWrite::write(key, &entry, None));
         let is_kept = self.table.apply(key, entry);
         // A key that has moved here must reach the disk too, or a power failure would lose this replica of it.
         let change = if is_kept { change } else { None };
@@ -120,7 +120,7 @@ impl Storage {
     pub fn or_newer(&self, key: Key<'_>, read: Option<Entry>) -> Option<Entry> {
         let read_version = read.as_ref().map_or(0, |entry| entry.version);
         match self.table.look_up(key) {
-            Some(own) if own.is_finished && own.entry.version > read_version => Some(own.entry),
+            Some(own) if own.is_committed && own.entry.version > read_version => Some(own.entry),
             _ => read,
         }
     }

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::Entry;
 use crate::store::replicated_write::Sum;
@@ -66,7 +66,7 @@ impl PendingEntry {
     /// for the write's key.
     pub fn orphaned(&self, held: Option<Held>) -> Orphan {
         match held {
-            Some(held) if held.is_finished => Orphan::Forget,
+            Some(held) if held.is_committed => Orphan::Forget,
             Some(held) if held.entry.version == self.version => Orphan::Replay(held.entry),
             Some(_) => Orphan::Wait,
             None => Orphan::Forget,
@@ -78,7 +78,7 @@ impl PendingEntry {
 #[derive(Debug, Default)]
 pub struct PendingWrites {
     /// The outer lock is held only to find, add or remove a coordinator.
-    by_coordinator: Mutex<BTreeMap<NodeId, Arc<Mutex<PendingFromPrimary>>>>,
+    by_coordinator: Mutex<BTreeMap<ProcessId, Arc<Mutex<PendingFromPrimary>>>>,
 }
 
 /// The pending writes that one coordinator has sent to this node.
@@ -94,7 +94,7 @@ impl PendingWrites {
     ///
     /// A replica holds this lock while it applies a batch from the coordinator to the table. A replay that
     /// starts after the coordinator is declared gone therefore finds every write that was accepted from it.
-    pub fn of(&self, coordinator: &NodeId) -> ArcMutexGuard<RawMutex, PendingFromPrimary> {
+    pub fn of(&self, coordinator: &ProcessId) -> ArcMutexGuard<RawMutex, PendingFromPrimary> {
         let mut all = self.by_coordinator.lock();
         let writes = match all.get(coordinator) {
             Some(writes) => writes.clone(),
@@ -112,8 +112,8 @@ impl PendingWrites {
         &self,
         key: &[u8],
         version: i64,
-        is_gone: impl Fn(&NodeId) -> bool,
-    ) -> Option<(NodeId, i64)> {
+        is_gone: impl Fn(&ProcessId) -> bool,
+    ) -> Option<(ProcessId, i64)> {
         let found = self.coordinators().into_iter().filter_map(|coordinator| {
             let writes = self.of(&coordinator);
             let mut all = writes.by_sequence.iter();
@@ -148,12 +148,12 @@ impl PendingWrites {
     }
 
     /// Returns the processes for which this node has a set of pending writes. Some of the sets may be empty.
-    pub fn coordinators(&self) -> Vec<NodeId> {
+    pub fn coordinators(&self) -> Vec<ProcessId> {
         self.by_coordinator.lock().keys().cloned().collect()
     }
 
     /// Forgets a coordinator that is gone, unless some of its writes are still pending.
-    pub fn forget(&self, coordinator: &NodeId) {
+    pub fn forget(&self, coordinator: &ProcessId) {
         let writes = self.of(coordinator);
         if writes.by_sequence.is_empty() {
             self.by_coordinator.lock().remove(coordinator);
@@ -168,7 +168,7 @@ impl PendingFromPrimary {
     /// Returns false and records nothing if the write is already known to be committed.
     pub fn add(&mut self, sequence: i64, mut write: PendingEntry) -> bool {
         // A delayed or repeated batch can arrive after a later batch has reported its writes as committed.
-        if self.is_finished(sequence) {
+        if self.is_committed(sequence) {
             return false;
         }
         // A replay is resent without its id once its sender knows that the write was skipped. This node may have
@@ -183,13 +183,13 @@ impl PendingFromPrimary {
     }
 
     /// Returns true if the write with this sequence number is known to be committed.
-    pub fn is_finished(&self, sequence: i64) -> bool {
+    pub fn is_committed(&self, sequence: i64) -> bool {
         sequence < self.committed_before
     }
 
     /// Records that all writes with sequence numbers below `sequence` are committed. Removes those writes and
     /// returns them, so that the caller can mark them as committed in the table.
-    pub fn finish_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
+    pub fn commit_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
         // Batches can arrive out of order, and an older batch must not lower the boundary again.
         self.committed_before = self.committed_before.max(sequence);
         let count = self.by_sequence.range(..self.committed_before).count();
@@ -224,8 +224,8 @@ mod tests {
     use super::*;
     use crate::base::location::Location;
 
-    fn node(port: u16) -> NodeId {
-        NodeId::new(Location::new("10.0.0.1", port).unwrap(), 1)
+    fn node(port: u16) -> ProcessId {
+        ProcessId::new(Location::new("10.0.0.1", port).unwrap(), 1)
     }
 
     fn write(key: &[u8], version: i64) -> PendingEntry {
@@ -246,10 +246,13 @@ mod tests {
 
     #[test]
     fn an_orphaned_write_is_remembered_until_a_write_of_its_key_is_committed() {
-        let held = |version, is_finished| {
+        let held = |version, is_committed| {
             let value = None;
             let entry = Entry { version, value };
-            Some(Held { entry, is_finished })
+            Some(Held {
+                entry,
+                is_committed,
+            })
         };
         let write = write(b"a", 10);
         let entry = held(10, false).unwrap().entry;
@@ -267,8 +270,8 @@ mod tests {
         for (sequence, key) in [(1, b"a"), (2, b"b"), (3, b"c")] {
             assert!(writes.add(sequence, write(key, sequence * 10)));
         }
-        assert_eq!(writes.finish_before(2), [write(b"a", 10)]);
-        assert!(writes.is_finished(1) && !writes.is_finished(2));
+        assert_eq!(writes.commit_before(2), [write(b"a", 10)]);
+        assert!(writes.is_committed(1) && !writes.is_committed(2));
         let repeated = writes.add(1, write(b"a", 10));
         assert!(!repeated, "a repeated write is already committed");
         assert!(
@@ -276,7 +279,7 @@ mod tests {
             "a rollback replaces the write"
         );
         assert_eq!(
-            writes.finish_before(1),
+            writes.commit_before(1),
             [],
             "an older batch commits nothing"
         );

@@ -85,7 +85,7 @@ impl Table {
                 }
                 (in_stripe, previous) = (in_stripe + 1, bucket);
                 if wanted(row.key()) {
-                    let version = row.version ^ -i64::from(row.is_unfinished);
+                    let version = row.version ^ -i64::from(row.is_pending);
                     let digest = mix(version as u64 ^ mix(row.point.into()));
                     let sum = buckets.entry(bucket).or_default();
                     *sum = sum.wrapping_add(digest);

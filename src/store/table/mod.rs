@@ -5,8 +5,7 @@
 //! then by their bytes. A scan can therefore resume after its last key, however the table has changed since.
 //!
 //! A replicated write is *pending* when it arrives from the primary, and must not be read until it is
-//! committed (see `storage::pending_writes`). Names in this module say "unfinished" for pending, and
-//! "finished" for committed.
+//! committed (see `storage::pending_writes`).
 //!
 //! A `stripe` stores its rows in `chunks`, and has a `point_index` and a `key_index`. Lookups and
 //! `pages` use the first index, and `sorted` pages use the second.
@@ -53,7 +52,7 @@ pub struct Held {
     /// The entry, which may be a tombstone.
     pub entry: Entry,
     /// True if the write is committed, so that the entry may be read.
-    pub is_finished: bool,
+    pub is_committed: bool,
 }
 
 /// The result of applying a replicated write to the table.
@@ -106,7 +105,7 @@ impl Table {
     pub fn look_up(&self, key: Key<'_>) -> Option<Held> {
         self.stripe(stripe_of(key)).find(key).map(|row| Held {
             entry: row.entry(),
-            is_finished: row.is_finished(),
+            is_committed: row.is_committed(),
         })
     }
 
@@ -121,7 +120,7 @@ impl Table {
         let bytes = b"";
         let rows = stripe.by_point_from(Key { point, bytes });
         rows.take_while(|row| row.point == point)
-            .any(|row| row.version == version && row.is_finished())
+            .any(|row| row.version == version && row.is_committed())
     }
 
     /// Stores `entry` as committed, unless the table has the same or a higher version. Returns true if it was
@@ -136,15 +135,15 @@ impl Table {
     }
 
     /// Stores a replicated write as pending, unless the table has the same or a higher version.
-    pub fn apply_copy(&self, key: Key<'_>, entry: Entry) -> Applied {
-        self.swap_in_copy(key, entry).0
+    pub fn apply_replicated(&self, key: Key<'_>, entry: Entry) -> Applied {
+        self.swap_in_replicated(key, entry).0
     }
 
-    /// Like [`apply_copy`](Table::apply_copy), but also returns the key's previous version, or 0 if it had none.
-    pub(crate) fn swap_in_copy(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
+    /// Like [`apply_replicated`](Table::apply_replicated), but also returns the key's previous version, or 0 if it had none.
+    pub(crate) fn swap_in_replicated(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
         let shared = Row::share(key, &entry);
         let mut row = Row::new(key, &entry, shared.as_ref());
-        row.is_unfinished = true;
+        row.is_pending = true;
         self.apply_row(&row)
     }
 
@@ -155,7 +154,7 @@ impl Table {
             match held {
                 Some(_) if before > row.version => return (Applied::Older(before), before),
                 Some(held) if before == row.version => {
-                    return (Applied::Known(held.is_finished()), before);
+                    return (Applied::Known(held.is_committed()), before);
                 }
                 _ => self.add(row, 1),
             }
@@ -278,7 +277,7 @@ impl Table {
                 rows.age_tombstone(slot);
             }
             if let Some(row) = rows.row_in(slot)
-                && row.is_finished()
+                && row.is_committed()
                 && !keep(row.key(), row.tombstone())
             {
                 rejected.push((row.point, row.key().bytes.to_vec(), row.version));

@@ -17,7 +17,7 @@ pub struct Page {
     /// Keys with their entries.
     pub entries: Vec<(Vec<u8>, Entry)>,
     /// The keys and versions of the entries that are still pending.
-    pub unfinished: Vec<(Vec<u8>, i64)>,
+    pub pending: Vec<(Vec<u8>, i64)>,
     /// The buckets that were omitted because the pulling node already has the same contents, counted within the
     /// first stripe of the page. This list is used if one of the two nodes can only compare single stripes.
     pub same: Vec<usize>,
@@ -87,8 +87,8 @@ impl Table {
             if let Some(size) = select(row) {
                 bytes += size;
                 page.entries.push((row.key().bytes.into(), row.entry()));
-                if !row.is_finished() {
-                    page.unfinished.push((row.key().bytes.into(), row.version));
+                if !row.is_committed() {
+                    page.pending.push((row.key().bytes.into(), row.version));
                 }
             }
             bytes < max_bytes && scanned < SCAN_LIMIT && bucket_at(row.point) < end_bucket

@@ -30,7 +30,7 @@ const AGE_AT: usize = 15;
 const HEADER: usize = 16;
 
 const TOMBSTONE: u8 = 1;
-const UNFINISHED: u8 = 2;
+const PENDING: u8 = 2;
 const EXPIRES: u8 = 4;
 const LARGE: u8 = 8;
 
@@ -71,7 +71,7 @@ pub(crate) struct Row<'a> {
     pub(super) point: u32,
     pub version: i64,
     pub is_tombstone: bool,
-    pub(super) is_unfinished: bool,
+    pub(super) is_pending: bool,
     /// The number of age-counting sweeps that a tombstone has survived.
     age: u8,
     key: &'a [u8],
@@ -103,7 +103,7 @@ impl<'a> Row<'a> {
             point: key.point,
             version: entry.version,
             is_tombstone: entry.is_tombstone(),
-            is_unfinished: false,
+            is_pending: false,
             age: 0,
             key: key.bytes,
             value: entry.value.as_deref().unwrap_or_default(),
@@ -135,7 +135,7 @@ impl<'a> Row<'a> {
             point: u32::from_ne_bytes(field(header, POINT_AT)),
             version: i64::from_ne_bytes(field(header, 0)),
             is_tombstone: flags & TOMBSTONE != 0,
-            is_unfinished: flags & UNFINISHED != 0,
+            is_pending: flags & PENDING != 0,
             age: header[AGE_AT],
             key,
             value,
@@ -164,7 +164,7 @@ impl<'a> Row<'a> {
         header[..POINT_AT].copy_from_slice(&self.version.to_ne_bytes());
         header[POINT_AT..KEY_LEN_AT].copy_from_slice(&self.point.to_ne_bytes());
         header[FLAGS_AT] = u8::from(self.is_tombstone) * TOMBSTONE
-            + u8::from(self.is_unfinished) * UNFINISHED
+            + u8::from(self.is_pending) * PENDING
             + u8::from(self.expires_at.is_some()) * EXPIRES;
         header[AGE_AT] = self.age;
         if self.shared.is_some() {
@@ -183,8 +183,8 @@ impl<'a> Row<'a> {
     }
 
     /// Marks an encoded row as committed.
-    pub(super) fn mark_finished(encoded: &mut [u8]) {
-        encoded[FLAGS_AT] &= !UNFINISHED;
+    pub(super) fn mark_committed(encoded: &mut [u8]) {
+        encoded[FLAGS_AT] &= !PENDING;
     }
 
     /// Adds one to the age of an encoded row.
@@ -236,13 +236,13 @@ impl<'a> Row<'a> {
     }
 
     /// Returns true if the write is committed, so that the row may be read.
-    pub fn is_finished(&self) -> bool {
-        !self.is_unfinished
+    pub fn is_committed(&self) -> bool {
+        !self.is_pending
     }
 
     /// Returns true unless the row is a committed deletion. A pending deletion may still be rolled back.
     pub fn may_have_value(&self) -> bool {
-        !self.is_tombstone || self.is_unfinished
+        !self.is_tombstone || self.is_pending
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -42,7 +42,7 @@ impl Span<'_> {
 pub(crate) struct SortedPage {
     pub entries: Vec<(Vec<u8>, Entry)>,
     /// The keys and versions of the entries that are still pending.
-    pub unfinished: Vec<(Vec<u8>, i64)>,
+    pub pending: Vec<(Vec<u8>, i64)>,
     /// The first key that the page does not cover, or `None` if it covers the rest of the span.
     pub next: Option<Vec<u8>>,
 }
@@ -53,7 +53,7 @@ struct Selected {
     pair: Value,
     version: i64,
     is_tombstone: bool,
-    is_finished: bool,
+    is_committed: bool,
     /// The number of bytes that the row adds to the page.
     size: usize,
 }
@@ -133,7 +133,7 @@ impl Table {
                         pair: row.pair(),
                         version: row.version,
                         is_tombstone: row.is_tombstone,
-                        is_finished: row.is_finished(),
+                        is_committed: row.is_committed(),
                         size,
                     });
                 }
@@ -155,8 +155,8 @@ impl Table {
 impl SortedPage {
     fn push(&mut self, row: Selected) {
         let (key, version) = (row.pair.key().to_vec(), row.version);
-        if !row.is_finished {
-            self.unfinished.push((key.clone(), version));
+        if !row.is_committed {
+            self.pending.push((key.clone(), version));
         }
         let value = (!row.is_tombstone).then_some(row.pair);
         self.entries.push((key, Entry { version, value }));

@@ -98,13 +98,13 @@ impl Stripe {
             return;
         };
         let row = self.rows.get(slot);
-        if row.version != version || row.is_finished() {
+        if row.version != version || row.is_committed() {
             return;
         }
         if row.is_tombstone {
             self.by_key.remove(slot, &self.rows);
         }
-        Row::mark_finished(self.rows.encoded_mut(slot));
+        Row::mark_committed(self.rows.encoded_mut(slot));
     }
 
     /// Increases the age of the row in a slot, if that row is a tombstone.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::row::OVERHEAD;
 use super::*;
 use crate::base::location::Location;
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::scan::pages::PAGE;
 use crate::protocol::versions::Value;
 
@@ -123,37 +123,43 @@ fn a_sweep_stops_when_it_may_not_drop() {
 }
 
 #[test]
-fn a_sweep_keeps_a_copy_until_its_write_is_finished() {
+fn a_sweep_keeps_a_copy_until_its_write_is_committed() {
     let table = Table::default();
     let key = Key::new(b"key");
     let sweep = || table.sweep(stripe_of(key), false, || true, |_, _| false);
-    table.apply_copy(key, entry(1, "value"));
+    table.apply_replicated(key, entry(1, "value"));
     assert_eq!(sweep(), Some(0));
     table.finish(key, 1);
     assert_eq!(sweep(), Some(1));
 }
 
 #[test]
-fn a_copy_is_unfinished_until_its_write_is_finished() {
+fn a_copy_is_unfinished_until_its_write_is_committed() {
     let table = Table::default();
     let key = Key::new(b"key");
-    let is_finished = || table.look_up(key).is_some_and(|held| held.is_finished);
-    assert_eq!(table.apply_copy(key, entry(2, "two")), Applied::Kept);
-    assert!(!is_finished());
+    let is_committed = || table.look_up(key).is_some_and(|held| held.is_committed);
+    assert_eq!(table.apply_replicated(key, entry(2, "two")), Applied::Kept);
+    assert!(!is_committed());
     let page = table.page(&Cursor::default(), 1, STRIPES, |_| true, |_| true);
-    assert_eq!(page.unfinished, [(b"key".to_vec(), 2)]);
-    assert_eq!(table.apply_copy(key, entry(1, "one")), Applied::Older(2));
-    let repeated = table.apply_copy(key, entry(2, "two"));
+    assert_eq!(page.pending, [(b"key".to_vec(), 2)]);
+    assert_eq!(
+        table.apply_replicated(key, entry(1, "one")),
+        Applied::Older(2)
+    );
+    let repeated = table.apply_replicated(key, entry(2, "two"));
     assert_eq!(repeated, Applied::Known(false));
     table.finish(key, 1);
-    assert!(!is_finished(), "that was another version");
+    assert!(!is_committed(), "that was another version");
     table.finish(key, 2);
-    assert!(is_finished());
-    let repeated = table.apply_copy(key, entry(2, "two"));
+    assert!(is_committed());
+    let repeated = table.apply_replicated(key, entry(2, "two"));
     assert_eq!(repeated, Applied::Known(true));
-    assert_eq!(table.apply_copy(key, entry(3, "three")), Applied::Kept);
+    assert_eq!(
+        table.apply_replicated(key, entry(3, "three")),
+        Applied::Kept
+    );
     assert!(!table.apply(key, entry(3, "three")), "it is there already");
-    assert!(is_finished(), "and known to be finished now");
+    assert!(is_committed(), "and known to be finished now");
 }
 
 #[test]
@@ -204,7 +210,7 @@ fn the_table_takes_the_estimated_memory_of_its_entry() {
 
 #[test]
 fn the_estimate_of_many_primary_keys_is_right_to_one_part_in_a_hundred() {
-    let node = |port| NodeId::new(Location::new("127.0.0.1", port).unwrap(), 1);
+    let node = |port| ProcessId::new(Location::new("127.0.0.1", port).unwrap(), 1);
     let placement = Placement::new((1..=3).map(node));
     let table = Table::default();
     let mut expected = 0;
@@ -225,7 +231,7 @@ fn the_estimate_of_many_primary_keys_is_right_to_one_part_in_a_hundred() {
 
 #[test]
 fn primary_keys_are_counted_while_keys_come_and_go() {
-    let node = |port| NodeId::new(Location::new("127.0.0.1", port).unwrap(), 1);
+    let node = |port| ProcessId::new(Location::new("127.0.0.1", port).unwrap(), 1);
     let placement = |members: u16| Placement::new((1..=members).map(node));
     let table = Table::default();
     let names: Vec<String> = (0..5000).map(|i| format!("key{i}")).collect();
@@ -304,20 +310,26 @@ fn a_table_agrees_with_a_map_after_any_changes() {
         let value = Value::from(bytes).until(Some(version * below(2) as i64));
         let value = (below(4) > 0).then_some(value);
         let entry = Entry { version, value };
-        let is_finished = below(8) > 0;
-        if below(2) == 0 && is_finished {
+        let is_committed = below(8) > 0;
+        if below(2) == 0 && is_committed {
             table.apply(key, entry.clone());
         } else {
-            table.apply_copy(key, entry.clone());
-            table.finish(key, version - i64::from(!is_finished));
+            table.apply_replicated(key, entry.clone());
+            table.finish(key, version - i64::from(!is_committed));
         }
-        model.insert(name, Held { entry, is_finished });
+        model.insert(
+            name,
+            Held {
+                entry,
+                is_committed,
+            },
+        );
         if version % 4_000 == 0 {
             let keep = |key: Key<'_>| key.bytes.ends_with(b"2");
             for stripe in 0..STRIPES {
                 table.sweep(stripe, true, || true, |key, _| keep(key));
             }
-            model.retain(|name, held| !held.is_finished || keep(Key::new(name)));
+            model.retain(|name, held| !held.is_committed || keep(Key::new(name)));
         }
     }
     for name in (0..4_000).map(name) {
@@ -326,7 +338,7 @@ fn a_table_agrees_with_a_map_after_any_changes() {
     let mut by_point: Vec<Vec<u8>> = model.keys().cloned().collect();
     by_point.sort_by_cached_key(|name| Key::new(name).point);
     assert_eq!(keys_by_pages(&table, 10_000), by_point);
-    model.retain(|_, held| !held.is_finished || !held.entry.is_tombstone());
+    model.retain(|_, held| !held.is_committed || !held.entry.is_tombstone());
     let (first, limit) = (numbered_key(900), numbered_key(3_000));
     let part = Span {
         prefix: b"key:",

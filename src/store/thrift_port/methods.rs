@@ -7,7 +7,7 @@ use log::debug;
 use super::StoreHandler;
 use super::monitoring::node_stats;
 use crate::diststore::{self as wire, StoreSyncHandler};
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteReply, WriteRequest};
 use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::wire::{
@@ -18,7 +18,7 @@ use crate::store::storage::key_log::Place;
 use crate::sys::Instant;
 
 /// How long a primary keeps a caller waiting for a pending write to commit.
-const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a `get` may take while the cluster has legacy nodes. A legacy node serves no other calls while it
 /// waits for a forwarded `get`, so a long wait would make it look dead.
@@ -67,7 +67,7 @@ impl StoreHandler {
         generation: i64,
     ) -> wire::PrimaryReply {
         self.throttle.record_call();
-        let primary = NodeId {
+        let primary = ProcessId {
             generation,
             ..self.view.routing().me().clone()
         };
@@ -260,7 +260,7 @@ impl StoreSyncHandler for StoreHandler {
         finished: i64,
     ) -> thrift::Result<wire::ReplicateResult> {
         self.throttle.record_call();
-        let primary = NodeId::try_from(primary)?;
+        let primary = ProcessId::try_from(primary)?;
         let placement_id = placement_id as u64;
         Ok(self
             .receiver
@@ -274,7 +274,7 @@ impl StoreSyncHandler for StoreHandler {
                 "the call is for a different process (generation) than the one at this address",
             ));
         }
-        let deadline = Instant::now() + FINISH_TIMEOUT;
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         Ok(routing.sequence().wait_until_finished(sequence, deadline))
     }
 
@@ -319,7 +319,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
-        let member = NodeId::try_from(member).map_err(invalid)?;
+        let member = ProcessId::try_from(member).map_err(invalid)?;
         Ok(self.confirmations.confirm(&member, placement_id as u64))
     }
 
@@ -363,7 +363,7 @@ impl StoreSyncHandler for StoreHandler {
         Ok(wire::HeldCopy {
             version: Some(held.as_ref().map_or(0, |held| held.entry.version)),
             bytes: value.map(|value| value.len() as i64),
-            is_finished: Some(held.as_ref().is_none_or(|held| held.is_finished)),
+            is_finished: Some(held.as_ref().is_none_or(|held| held.is_committed)),
         })
     }
 }

@@ -21,7 +21,7 @@ use crate::membership::{Event, EventKind};
 use crate::node::endpoint::Endpoint;
 use crate::node::{Node, Vitals};
 use crate::protocol::SERVICE;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::rpc::dispatch::FastPath;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
 use crate::service::http::Source;
@@ -146,7 +146,7 @@ impl LocatorHandler for StoreHandler {
             self.restart.bootstrap();
         }
         self.consensus
-            .begin(NodeId::from(&self.view.node.snapshot().own), is_new);
+            .begin(ProcessId::from(&self.view.node.snapshot().own), is_new);
         self.view.rebalance().mark_joined();
         self.threads.start(&self.store);
     }

@@ -15,7 +15,7 @@ use crate::service::http::Source;
 use crate::service::http::metrics::Metrics;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
-use crate::store::directory_claim::Claim;
+use crate::store::directory_claim::DirectoryClaim;
 use crate::store::rebalance::Phase;
 use crate::store::rebalance_driver::members::is_decision_due;
 use crate::store::rebalance_driver::status_exchange::MEMBERS_TIMEOUT;
@@ -164,8 +164,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),
-        node_id: store.restart.claim().map(Claim::id),
-        node_age: store.restart.claim().map(Claim::age),
+        node_id: store.restart.claim().map(DirectoryClaim::id),
+        node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(
             routing

@@ -17,7 +17,7 @@ use super::admission::{Admission, over_limit};
 use crate::base::refusal::StoreError;
 use crate::base::retry::jittered;
 use crate::diststore::{CommittedKeys, TStoreSyncClient};
-use crate::protocol::placement::{NodeId, Placement};
+use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::types::{Client, MAX_WAIT};
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
@@ -45,7 +45,7 @@ struct Sources {
     placement: Option<Arc<Placement>>,
     /// Each member that has a follower, with the placement in which it was settled according to its last reply.
     /// That is `None` if it was not settled, or if the last call has failed.
-    settled_in: BTreeMap<NodeId, Option<u64>>,
+    settled_in: BTreeMap<ProcessId, Option<u64>>,
 }
 
 impl Feed {
@@ -105,7 +105,7 @@ impl Feed {
     }
 
     /// Runs the follower thread of `member`.
-    fn follow(&self, member: &NodeId) {
+    fn follow(&self, member: &ProcessId) {
         let (mut place, mut pause) = (Place::default(), FIRST_PAUSE);
         while self.keeps_following(member) {
             match self.poll(member, place) {
@@ -133,7 +133,7 @@ impl Feed {
     }
 
     /// Returns true if the follower of `member` is still needed, and otherwise removes it from the sources.
-    fn keeps_following(&self, member: &NodeId) -> bool {
+    fn keeps_following(&self, member: &ProcessId) -> bool {
         let mut sources = self.sources.lock();
         let placement = sources.placement.as_ref();
         let is_member = placement.is_some_and(|placement| placement.contains(member));
@@ -145,12 +145,12 @@ impl Feed {
     }
 
     /// Records the placement in which `member` is settled. Returns true if that is news.
-    fn record(&self, member: &NodeId, settled_in: Option<u64>) -> bool {
+    fn record(&self, member: &ProcessId, settled_in: Option<u64>) -> bool {
         let mut sources = self.sources.lock();
         sources.settled_in.insert(member.clone(), settled_in) != Some(settled_in)
     }
 
-    fn poll(&self, member: &NodeId, place: Place) -> Result<CommittedKeys, String> {
+    fn poll(&self, member: &ProcessId, place: Place) -> Result<CommittedKeys, String> {
         if member.location == *self.view.node.location() {
             let (view, storage) = (&self.view, &self.storage);
             return Ok(own_commits(

@@ -12,7 +12,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::base::retry::jittered;
 use crate::diststore::{ReadResult, TStoreSyncClient};
 use crate::protocol::features::Feature;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::{Client, MAX_WAIT, in_millis, wait_millis};
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::to_read_result;
@@ -120,7 +120,7 @@ impl KeyWaits {
 
     fn forward(
         &self,
-        replica: &NodeId,
+        replica: &ProcessId,
         key: &[u8],
         version: i64,
         until: Instant,

@@ -14,7 +14,7 @@
 //! The requests that were not selected take the same steps in a further pass.
 //!
 //! A key that cannot proceed does not hold up the other keys in its batch. Every reply starts out as
-//! [`WriteReply::Unfinished`], so a step can simply drop a request from the batch. The sender then retries
+//! [`WriteReply::Pending`], so a step can simply drop a request from the batch. The sender then retries
 //! the request with the same write id.
 
 mod batch;
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use self::batch::{LockedKey, TicketedKey, WriteBatch};
 use crate::base::refusal::RefusalKind;
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, Executed, WriteReply, WriteRequest};
 use crate::protocol::versions::Entry;
 use crate::store::cluster::view::View;
@@ -88,8 +88,12 @@ impl Primary {
     /// `primary` is the process that the sender believes to be the primary, and only that process executes
     /// the writes. A request may have been queued while this node was paused and declared down. Its sender has
     /// turned to another primary by then, so this node must not execute it after rejoining as a new process.
-    pub fn write_as_primary(&self, primary: &NodeId, requests: &[WriteRequest]) -> Vec<WriteReply> {
-        let mut replies = vec![WriteReply::Unfinished; requests.len()];
+    pub fn write_as_primary(
+        &self,
+        primary: &ProcessId,
+        requests: &[WriteRequest],
+    ) -> Vec<WriteReply> {
+        let mut replies = vec![WriteReply::Pending; requests.len()];
         let mut waiting: Vec<usize> = (0..requests.len()).collect();
         let until = Instant::now() + PASSES_TIMEOUT;
         // Without further passes, a touch of a busy counter would have to be retried until it happened to be
@@ -111,7 +115,7 @@ impl Primary {
     /// Runs one pass over the requests at the positions `waiting`. Returns the positions for the next pass.
     fn run_pass(
         &self,
-        primary: &NodeId,
+        primary: &ProcessId,
         requests: &[WriteRequest],
         waiting: Vec<usize>,
         replies: &mut [WriteReply],
@@ -198,7 +202,7 @@ impl Primary {
     /// requests for all other keys are answered, so that their senders try again.
     fn begin_writes<'a>(
         &self,
-        primary: &NodeId,
+        primary: &ProcessId,
         keys: Vec<LockedKey<'a>>,
         batch: &mut WriteBatch<'_>,
     ) -> Vec<TicketedKey<'a>> {
@@ -224,7 +228,7 @@ impl Primary {
     fn issue_tickets(
         &self,
         routing: &Routing,
-        primary: &NodeId,
+        primary: &ProcessId,
         keys: &[LockedKey<'_>],
         was_serving: bool,
     ) -> Vec<Result<WriteTicket, WriteReply>> {
@@ -240,7 +244,7 @@ impl Primary {
             {
                 // The key's previous primary may still have a write in progress. A key lock works only
                 // within one node, so two primaries could otherwise both accept the same condition.
-                Err(WriteReply::Unfinished)
+                Err(WriteReply::Pending)
             } else {
                 routing
                     .begin_write(locked.key)

@@ -24,7 +24,7 @@ use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, Stor
 use crate::protocol::features::Feature;
 use crate::protocol::forwarder::{SendMode, WriteForwarder};
 use crate::protocol::limits::{MAX_VALUE, StoreLimits};
-use crate::protocol::placement::{Key, NodeId};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{
     Condition, Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
@@ -81,7 +81,7 @@ impl Writer {
         // reference would keep the data directory open for that long.
         let primary = Arc::downgrade(primary);
         let execute_locally =
-            move |process: &NodeId, writes: &[WriteRequest], on_sent: &dyn Fn()| {
+            move |process: &ProcessId, writes: &[WriteRequest], on_sent: &dyn Fn()| {
                 if process.location != own_location {
                     return None;
                 }
@@ -197,7 +197,7 @@ impl Writer {
     /// batches as the writes of this node's own clients. Blocks for two batches at most.
     pub fn attempt_in_batch(
         &self,
-        primary: &NodeId,
+        primary: &ProcessId,
         mut requests: Vec<WriteRequest>,
     ) -> Vec<WriteReply> {
         for request in &mut requests {
@@ -205,7 +205,7 @@ impl Writer {
         }
         let replies = self.forwarder.send(requests).into_iter();
         replies
-            .map(|reply| reply.unwrap_or(WriteReply::Unfinished))
+            .map(|reply| reply.unwrap_or(WriteReply::Pending))
             .collect()
     }
 

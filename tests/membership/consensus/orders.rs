@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use thrifty_p2p::protocol::placement::NodeId;
+use thrifty_p2p::protocol::placement::ProcessId;
 use thrifty_p2p::store::consensus::{
     Configuration, ExitStatus, ExitStatuses, PaxosState, Voter, VotingMember,
 };
@@ -96,7 +96,7 @@ impl Search {
 fn most_chosen(members: usize, ballots: usize, flaw: Option<Flaw>) -> usize {
     let seat = |at| VotingMember {
         voter: at as Voter,
-        node: NodeId::new(location(at), 1),
+        node: ProcessId::new(location(at), 1),
         is_durable: false,
         is_leaving: false,
     };

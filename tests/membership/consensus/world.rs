@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::protocol::placement::NodeId;
+use thrifty_p2p::protocol::placement::ProcessId;
 use thrifty_p2p::store::consensus::{
     Configuration, ConfigurationId, Core, LeaseStatus, LocalView, Promises, Report,
 };
@@ -55,7 +55,7 @@ pub struct World {
     /// By the time of their arrival.
     calls: BTreeMap<(u64, u64), Box<Call>>,
     chosen: BTreeMap<ConfigurationId, Configuration>,
-    dropped: BTreeSet<NodeId>,
+    dropped: BTreeSet<ProcessId>,
 }
 
 impl World {
@@ -76,8 +76,11 @@ impl World {
         };
         for at in 0..count {
             let mut process = world.start(at, None);
-            process.sight.serving =
-                Some((0..count).map(|at| NodeId::new(location(at), 1)).collect());
+            process.sight.serving = Some(
+                (0..count)
+                    .map(|at| ProcessId::new(location(at), 1))
+                    .collect(),
+            );
             process.sight.is_settled = true;
             world.processes.push(process);
         }
@@ -101,7 +104,7 @@ impl World {
             voter: self.rng.bits(),
             ..Promises::default()
         });
-        let node = NodeId::new(location(at), generation);
+        let node = ProcessId::new(location(at), generation);
         Process {
             core: Core::new(self.now * rate / 100, node, self.is_durable, promises),
             sight: LocalView {

@@ -41,7 +41,7 @@ impl Core {
             // If this node has missed an epoch, it may have been added and removed without knowing it.
             let has_skipped = !before.is_dormant() && next.stamp.epoch != before.stamp.epoch + 1;
             // The cluster has continued without this node, so its keys may be stale, and the others regard
-            // its `NodeId` as gone. With a new generation it joins as a new replica and catches up.
+            // its `ProcessId` as gone. With a new generation it joins as a new replica and catches up.
             if before.contains(me) || has_skipped || !self.served.is_empty() {
                 me.generation = self.view.generation.max(me.generation.saturating_add(1));
             }
@@ -75,8 +75,8 @@ impl Core {
         // later grant could extend the lease of a member that the vote removes.
         let may_grant =
             self.paxos.accepted.is_none() && self.configuration.seat(self.me.voter).is_some();
-        // A restarted member has the same voter but a new `NodeId`. It gets no lease until a configuration
-        // includes that `NodeId`.
+        // A restarted member has the same voter but a new `ProcessId`. It gets no lease until a configuration
+        // includes that `ProcessId`.
         let is_member = self
             .configuration
             .seat(to.voter)

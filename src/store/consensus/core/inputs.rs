@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Core;
 use crate::base::location::Location;
-use crate::protocol::placement::NodeId;
+use crate::protocol::placement::ProcessId;
 use crate::store::consensus::configuration::{
     Configuration, ExitStatus, ExitStatuses, Voter, VotingMember,
 };
@@ -291,7 +291,7 @@ fn record_exit(statuses: &mut ExitStatuses, member: &VotingMember, status: ExitS
 /// The first configuration of an era is created without a vote, by copying the placement (the nodes that hold
 /// the keys). A member may serve in a different placement before that configuration reaches it. A majority
 /// has then changed the membership through gossip, so the configuration is out of date and must not be used.
-fn declines(first: &Configuration, voter: Voter, served: &BTreeSet<NodeId>) -> bool {
+fn declines(first: &Configuration, voter: Voter, served: &BTreeSet<ProcessId>) -> bool {
     first.stamp.epoch == 0
         && first.seat(voter).is_some()
         && !served.is_empty()

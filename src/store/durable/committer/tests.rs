@@ -17,7 +17,7 @@ struct Slow {
 }
 
 impl Engine for Slow {
-    fn append(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()> {
         let mut rows = self.rows.lock();
         for change in changes {
             match change.row {
@@ -61,9 +61,9 @@ fn patient_disk(engine: &Arc<Slow>, sync: SyncMode, newest: i64, patience: Durat
     Arc::new(Disk::start(engine.clone(), &path, sync, patience, newest).unwrap())
 }
 
-fn change(key: &str, version: i64) -> Change {
+fn change(key: &str, version: i64) -> RowWrite {
     let value = Some(b"value".to_vec().into());
-    Change::write(Key::new(key.as_bytes()), &Entry { version, value }, None)
+    RowWrite::write(Key::new(key.as_bytes()), &Entry { version, value }, None)
 }
 
 fn until(condition: impl Fn() -> bool) {
@@ -157,7 +157,7 @@ fn an_older_change_does_not_replace_a_newer_one() {
     for changes in [
         vec![change("key", 6), change("key", 5)],
         vec![change("key", 4)],
-        vec![Change::remove(key)],
+        vec![RowWrite::remove(key)],
     ] {
         assert!(disk.wait(disk.append(changes)));
         assert_eq!(engine.rows.lock().values().collect::<Vec<_>>(), [&6]);

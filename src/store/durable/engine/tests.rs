@@ -20,13 +20,13 @@ fn open(path: &Path, mode: SyncMode) -> Fjall {
 
 fn write(engine: &Fjall, key: u8, version: i64) {
     let value = Some(vec![key; VALUE].into());
-    let change = Change::write(Key::new(&[key]), &Entry { version, value }, None);
+    let change = RowWrite::write(Key::new(&[key]), &Entry { version, value }, None);
     engine.append(vec![change]).unwrap();
 }
 
 fn remove(engine: &Fjall, key: u8) {
     engine
-        .append(vec![Change::remove(Key::new(&[key]))])
+        .append(vec![RowWrite::remove(Key::new(&[key]))])
         .unwrap();
 }
 

@@ -3,8 +3,8 @@
 use super::*;
 use crate::store::rebalance::{MemberSnapshot, Rebalance};
 
-fn node(number: u16) -> NodeId {
-    NodeId::new(Location::new("10.0.0.1", number).unwrap(), 1)
+fn node(number: u16) -> ProcessId {
+    ProcessId::new(Location::new("10.0.0.1", number).unwrap(), 1)
 }
 
 /// Returns the routing snapshot of node 1 in a settled cluster of these members.

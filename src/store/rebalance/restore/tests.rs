@@ -6,12 +6,12 @@ use super::*;
 use crate::base::location::Location;
 use crate::store::rebalance::{MemberSnapshot, Phase};
 
-fn node(port: u16, generation: i64) -> NodeId {
-    NodeId::new(Location::new("127.0.0.1", port).unwrap(), generation)
+fn node(port: u16, generation: i64) -> ProcessId {
+    ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
 }
 
 /// Returns the state that `process` would have saved for a placement with the given members.
-fn saved(process: &NodeId, placement: &[&NodeId], switch_number: u64) -> Saved {
+fn saved(process: &ProcessId, placement: &[&ProcessId], switch_number: u64) -> Saved {
     Saved {
         processes: vec![process.clone()],
         placement: Some(Arc::new(Placement::new(placement.iter().copied().cloned()))),
@@ -20,7 +20,7 @@ fn saved(process: &NodeId, placement: &[&NodeId], switch_number: u64) -> Saved {
 }
 
 /// Returns a node that has restarted with the given saved state and sees the given live members.
-fn started(me: &NodeId, live: &[&NodeId], saved: Option<Saved>) -> Rebalance {
+fn started(me: &ProcessId, live: &[&ProcessId], saved: Option<Saved>) -> Rebalance {
     let mut rebalance = Rebalance::new(me.clone(), Some(3));
     rebalance.use_storage(saved.unwrap_or_default(), Used::default());
     rebalance.update_members(MemberSnapshot {

@@ -126,7 +126,7 @@ impl Primary {
         }
         // A replica that has only just joined may still turn out to be older.
         if !self.view.routing().replicas_support(key, Feature::Updates) {
-            return Some(WriteReply::Unfinished);
+            return Some(WriteReply::Pending);
         }
         None
     }
@@ -149,7 +149,7 @@ impl Primary {
             return None;
         }
         if self.guard.hidden.may_know_soon(key, before) {
-            return Some(WriteReply::Unfinished);
+            return Some(WriteReply::Pending);
         }
         Some(self.refuse_this_attempt(key, request, refusal))
     }
