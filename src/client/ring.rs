@@ -16,21 +16,18 @@ use std::time::Duration;
 use super::by_node;
 use super::refusals::is_unavailable;
 use super::router::Router;
-use super::scan::{Scan, list_through_node};
 use super::topology::{Access, KeyBatch, Target};
 use super::unwritten::{Late, Unwritten, WriteResults, existed};
 use super::values::{Conditional, Versioned, check_size};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::StoreError;
-use crate::diststore::{KeyPage, ReadResult, TStoreSyncClient};
+use crate::diststore::{ReadResult, TStoreSyncClient};
+use crate::protocol::features::Feature;
 use crate::protocol::forwarder::WriteForwarder;
 use crate::protocol::placement::{Key, Placement};
-use crate::protocol::request::{
-    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
-};
-use crate::protocol::scan::list::{PageLimits, list};
-use crate::protocol::scan::network_scan::{Network, SETTLE_TIMEOUT};
+use crate::protocol::request::{Executed, SentTo, Terms, WriteIds, WriteReply, WriteRequest};
+use crate::protocol::scan::network_scan::Network;
 use crate::protocol::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
 use crate::protocol::versions::Value;
 use crate::rpc::batcher::Batcher;
@@ -39,17 +36,6 @@ use crate::rpc::pool::Pool;
 use crate::sys::{Instant, Mutex};
 
 pub use super::values::Mutation;
-
-/// The maximum total size of the keys in one page of a listing, in bytes.
-const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;
-
-/// The page size of a command that reads all pages. Small pages let its output start at once, but they are only
-/// affordable if the members can look up keys in order.
-const PAGE_OF_MANY: PageLimits = PageLimits {
-    keys: 10_000,
-    keys_if_unsorted: 2_000_000,
-    bytes: MAX_LISTED_BYTES,
-};
 
 /// A client that sends each call directly to the key's primary. It can be shared between threads.
 ///
@@ -114,18 +100,10 @@ impl RingClient {
         }
     }
 
-    /// Returns the value of `key`, or `None` if it has no value.
-    ///
-    /// # Errors
-    /// Fails if the key is too large, if no node can be reached, or if a node refuses the read.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Ok(self.read(key)?.value)
-    }
-
     /// Returns the value of `key` together with its version, which can be passed to a conditional write.
     ///
     /// # Errors
-    /// Fails in the same cases as [`get`](RingClient::get).
+    /// Fails if the key is too large, if no node can be reached, or if a node refuses the read.
     pub fn read(&self, key: &[u8]) -> Result<Versioned, Error> {
         check_size(key, None)?;
         if let Some(primary) = self.router.primary(Key::new(key), Access::Read) {
@@ -147,7 +125,8 @@ impl RingClient {
     /// after an [`Error::Remote`] that is not a definite refusal. [`Error::may_have_taken_effect`] returns
     /// true in these cases.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.write(key, Some(value.into()), None).map(drop)
+        self.execute(key, Some(value.into()), Terms::write(None))
+            .map(drop)
     }
 
     /// Sets `key` to a value that expires after `ttl`.
@@ -158,18 +137,6 @@ impl RingClient {
     pub fn put_expiring(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<(), Error> {
         let terms = Terms::expiring(ttl, None);
         self.execute(key, Some(value.into()), terms).map(drop)
-    }
-
-    /// Sets `key` to `value` only if the key currently has `version`. Pass 0 to require that the key has no
-    /// value. If the client retries after a broken connection, the store returns the result of the first
-    /// attempt instead of applying the write twice.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put`](RingClient::put), and if the cluster has legacy nodes. Check
-    /// [`Error::may_have_taken_effect`] to learn whether the value may have been written. A version mismatch
-    /// is not an error: it is returned as [`Conditional::Differs`].
-    pub fn put_if(&self, key: &[u8], value: &[u8], version: i64) -> Result<Conditional, Error> {
-        Ok(self.write(key, Some(value.into()), Some(version))?.into())
     }
 
     /// Like [`put_if`](RingClient::put_if), but the value expires after `ttl`.
@@ -188,36 +155,9 @@ impl RingClient {
         Ok(self.execute(key, Some(value.into()), terms)?.outcome.into())
     }
 
-    /// Deletes `key` only if it currently has `version`.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put_if`](RingClient::put_if). Check [`Error::may_have_taken_effect`] to
-    /// learn whether the key may have been deleted.
-    pub fn delete_if(&self, key: &[u8], version: i64) -> Result<Conditional, Error> {
-        Ok(self.write(key, None, Some(version))?.into())
-    }
-
-    /// Deletes `key`. Returns whether it had a value.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put`](RingClient::put). Check [`Error::may_have_taken_effect`] to learn
-    /// whether the key may have been deleted.
-    pub fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        Ok(self.write(key, None, None)?.existed)
-    }
-
     /// See [`Router::clock_error`].
     pub(crate) fn clock_error(&self) -> i64 {
         self.router.clock_error()
-    }
-
-    fn write(
-        &self,
-        key: &[u8],
-        value: Option<Value>,
-        if_version: Option<i64>,
-    ) -> Result<WriteOutcome, Error> {
-        Ok(self.execute(key, value, Terms::write(if_version))?.outcome)
     }
 
     /// Executes one write of any kind.
@@ -231,6 +171,37 @@ impl RingClient {
         let (mut results, _, failure) = self.write_until_done(&[&(Key::new(key), value)], terms)?;
         let late = || Err(failure.unwrap_or_else(|| self.router.no_primary()));
         results.pop().flatten().unwrap_or_else(late)
+    }
+
+    /// Executes one update, which older nodes do not support.
+    pub(super) fn execute_update(
+        &self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        terms: Terms,
+    ) -> Result<Executed, Error> {
+        // An older primary would refuse the call, but the client could not rule out that it was executed.
+        self.require(Feature::Updates)?;
+        self.execute(key, value.map(Into::into), terms)
+    }
+
+    /// Checks that all members support `feature`. It makes a call only if the cached topology says that they
+    /// do not.
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), Error> {
+        if feature.is_in(self.router.topology().feature_level) {
+            return Ok(());
+        }
+        let topology = self.router.refresh();
+        if feature.is_in(topology.feature_level) {
+            return Ok(());
+        }
+        let node = topology.nodes()[0].clone();
+        Err(Error::Remote(node, feature.refusal_by_cluster().into()))
+    }
+
+    /// Returns the node that an error names if no particular call has caused it.
+    pub(super) fn peer(&self) -> Location {
+        self.router.topology().nodes()[0].clone()
     }
 
     /// Returns the values of several keys, in the same order as `keys`.
@@ -396,53 +367,6 @@ impl RingClient {
         let refusal = |error: StoreError| Error::Remote(target.location().clone(), error.into());
         let result = |reply: Option<WriteReply>| Some(reply?.into_result()?.map_err(refusal));
         Ok(replies.into_iter().map(result).collect())
-    }
-
-    /// Returns one page of the keys that start with `prefix`, in byte order. A page holds at most `max_keys`
-    /// keys, and never more than 256 MiB. Pass an empty `cursor` for the first page, and the cursor of the
-    /// previous page after that.
-    ///
-    /// A key that has a value during the whole listing appears in exactly one page. The cost of a call
-    /// depends on the size of its page, unless a member is so old that it must scan all its keys for each page.
-    /// During a rebalance, the call waits for up to two minutes.
-    ///
-    /// # Errors
-    /// Fails if a member does not reply or does not finish rebalancing in time, or if some keys may be on the
-    /// other side of a network partition.
-    pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
-        self.list_within(prefix, cursor, PageLimits::new(max_keys, MAX_LISTED_BYTES))
-    }
-
-    /// Works like [`list`](RingClient::list), with the page size that suits a caller that reads all pages.
-    pub(crate) fn list_next(&self, prefix: &[u8], cursor: &[u8]) -> Result<KeyPage, Error> {
-        self.list_within(prefix, cursor, PAGE_OF_MANY)
-    }
-
-    fn list_within(
-        &self,
-        prefix: &[u8],
-        cursor: &[u8],
-        limits: PageLimits,
-    ) -> Result<KeyPage, Error> {
-        let deadline = || Instant::now() + SETTLE_TIMEOUT;
-        match list(self, (prefix, cursor), limits, deadline) {
-            Err(Error::NoPeer(_)) if self.router.is_relayed() => {
-                list_through_node(self, prefix, cursor, limits.keys_if_unsorted)
-            }
-            page => page,
-        }
-    }
-
-    /// Counts the keys that start with `prefix`. Like [`list`](RingClient::list), it waits during a rebalance.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`list`](RingClient::list).
-    pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
-        let (mut scan, mut count) = (Scan::new(self, prefix, false), 0);
-        while let Some(chunk) = scan.next_chunk()? {
-            count += chunk.keys.len() as u64;
-        }
-        Ok(count)
     }
 
     /// Returns the primary of `key`, according to the client's view of the cluster. Returns `None` if the

@@ -1,4 +1,8 @@
-//! The updates of both clients: increments, touches, and writes that keep the expiry.
+//! The operations that both clients offer in the same way.
+//!
+//! The clients differ only in how a call reaches the store, which each defines in its `read`, `execute` and
+//! `execute_update`. A macro adds the operations to both, because programs would have to import a trait. `put` and
+//! `put_expiring` are not here: in a `StoreClient`, the first supports legacy nodes and the second takes a version.
 
 use std::time::Duration;
 
@@ -6,7 +10,6 @@ use super::values::{Conditional, check_size};
 use super::{RingClient, StoreClient};
 use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
-use crate::protocol::features::Feature;
 use crate::protocol::request::{Executed, Terms};
 use crate::sys::{Instant, thread};
 
@@ -16,180 +19,145 @@ const RESTART_PAUSES_MS: [u64; 4] = [10, 40, 160, 640];
 /// An update is not started again once it has taken this long, which is enough for a failover.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
 
-impl RingClient {
-    /// Adds `by` to the counter at `key`, and returns the new number. The increment takes effect exactly once,
-    /// however often the client has to resend it.
-    ///
-    /// A counter is a signed 64-bit number in decimal text, and a missing key counts as 0. The key keeps its
-    /// expiry, and `ttl` applies only if this call creates the key.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put`](RingClient::put), and with the refusal kinds
-    /// [`NotANumber`](RefusalKind::NotANumber), [`Overflow`](RefusalKind::Overflow), and
-    /// [`Unsupported`](RefusalKind::Unsupported) if the cluster has older or legacy nodes. Check
-    /// [`Error::may_have_taken_effect`] before you repeat the call.
-    pub fn increment(&self, key: &[u8], by: i64, ttl: Option<Duration>) -> Result<i64, Error> {
-        let executed = self.update(key, None, Terms::increment(by, ttl))?;
-        executed
-            .sum()
-            .map_err(|e| Error::Remote(self.router.topology().nodes()[0].clone(), e.into()))
-    }
-
-    /// Makes the value of `key` expire after `ttl`, or never if `ttl` is `None`. Returns false if the key has
-    /// no value. The value stays the same, but gets a new version.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put`](RingClient::put), and if the cluster has older or legacy nodes.
-    pub fn touch(&self, key: &[u8], ttl: Option<Duration>) -> Result<bool, Error> {
-        Ok(self
-            .update(key, None, Terms::touch(ttl, None))?
-            .outcome
-            .existed)
-    }
-
-    /// Like [`touch`](RingClient::touch), but only if the key has a value with `version`. The result has the
-    /// new version, which the next renewal must name. It is `Differs(0)` if the value is gone or has expired.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`touch`](RingClient::touch).
-    pub fn touch_if(
-        &self,
-        key: &[u8],
-        ttl: Option<Duration>,
-        version: i64,
-    ) -> Result<Conditional, Error> {
-        self.update(key, None, Terms::touch(ttl, Some(version)))
-            .map(touched)
-    }
-
-    /// Like [`put`](RingClient::put), but the new value expires when the present value would have. If the key
-    /// has no value, the new value does not expire.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`touch`](RingClient::touch).
-    pub fn put_keeping_ttl(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.update(key, Some(value), Terms::keep_ttl(None))
-            .map(drop)
-    }
-
-    /// Like [`put_keeping_ttl`](RingClient::put_keeping_ttl), but with the condition of
-    /// [`put_if`](RingClient::put_if).
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`touch`](RingClient::touch).
-    pub fn put_keeping_ttl_if(
-        &self,
-        key: &[u8],
-        value: &[u8],
-        version: i64,
-    ) -> Result<Conditional, Error> {
-        let executed = self.update(key, Some(value), Terms::keep_ttl(Some(version)))?;
-        Ok(executed.outcome.into())
-    }
-
-    /// Checks that all members support `feature`. It makes a call only if the cached topology says that they
-    /// do not.
-    pub(crate) fn require(&self, feature: Feature) -> Result<(), Error> {
-        if feature.is_in(self.router.topology().feature_level) {
-            return Ok(());
-        }
-        let topology = self.router.refresh();
-        if feature.is_in(topology.feature_level) {
-            return Ok(());
-        }
-        let node = topology.nodes()[0].clone();
-        Err(Error::Remote(node, feature.refusal_by_cluster().into()))
-    }
-
-    fn update(&self, key: &[u8], value: Option<&[u8]>, terms: Terms) -> Result<Executed, Error> {
-        // An older primary would refuse the call, but the client could not rule out that it was executed.
-        self.require(Feature::Updates)?;
-        restart_if_aborted(|| self.execute(key, value.map(Into::into), terms))
-    }
-}
-
-impl StoreClient {
-    /// Adds `by` to the counter at `key`, and returns the new number. The increment takes effect exactly once,
-    /// however often the client has to resend it.
-    ///
-    /// A counter is a signed 64-bit number in decimal text, and a missing key counts as 0. The key keeps its
-    /// expiry, and `ttl` applies only if this call creates the key.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put`](StoreClient::put), and with the refusal kinds
-    /// [`NotANumber`](RefusalKind::NotANumber), [`Overflow`](RefusalKind::Overflow), and
-    /// [`Unsupported`](RefusalKind::Unsupported) if the cluster has older or legacy nodes. Check
-    /// [`Error::may_have_taken_effect`] before you repeat the call.
-    pub fn increment(&self, key: &[u8], by: i64, ttl: Option<Duration>) -> Result<i64, Error> {
-        let executed = self.update(key, None, Terms::increment(by, ttl))?;
-        executed
-            .sum()
-            .map_err(|e| Error::Remote(self.node().clone(), e.into()))
-    }
-
-    /// Makes the value of `key` expire after `ttl`, or never if `ttl` is `None`. Returns false if the key has
-    /// no value. The value stays the same, but gets a new version.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`put`](StoreClient::put), and if the cluster has older or legacy nodes.
-    pub fn touch(&self, key: &[u8], ttl: Option<Duration>) -> Result<bool, Error> {
-        Ok(self
-            .update(key, None, Terms::touch(ttl, None))?
-            .outcome
-            .existed)
-    }
-
-    /// Like [`touch`](StoreClient::touch), but only if the key has a value with `version`. The result has the
-    /// new version, which the next renewal must name. It is `Differs(0)` if the value is gone or has expired.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`touch`](StoreClient::touch).
-    pub fn touch_if(
-        &self,
-        key: &[u8],
-        ttl: Option<Duration>,
-        version: i64,
-    ) -> Result<Conditional, Error> {
-        self.update(key, None, Terms::touch(ttl, Some(version)))
-            .map(touched)
-    }
-
-    /// Like [`put`](StoreClient::put), but the new value expires when the present value would have. If the key
-    /// has no value, the new value does not expire.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`touch`](StoreClient::touch).
-    pub fn put_keeping_ttl(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.update(key, Some(value), Terms::keep_ttl(None))
-            .map(drop)
-    }
-
-    /// Like [`put_keeping_ttl`](StoreClient::put_keeping_ttl), but with the condition of
-    /// [`put_if`](StoreClient::put_if).
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`touch`](StoreClient::touch).
-    pub fn put_keeping_ttl_if(
-        &self,
-        key: &[u8],
-        value: &[u8],
-        version: i64,
-    ) -> Result<Conditional, Error> {
-        let executed = self.update(key, Some(value), Terms::keep_ttl(Some(version)))?;
-        Ok(executed.outcome.into())
-    }
-
-    fn update(&self, key: &[u8], value: Option<&[u8]>, terms: Terms) -> Result<Executed, Error> {
-        check_size(key, value)?;
-        match restart_if_aborted(|| self.execute(key, value.map(Into::into), terms)) {
-            Err(error) if error.is_unknown_method() => {
-                let refusal = Feature::Updates.refusal_by_cluster();
-                Err(Error::Remote(self.node().clone(), refusal.into()))
+macro_rules! impl_operations {
+    ($client:ty) => {
+        impl $client {
+            /// Returns the value of `key`, or `None` if it has no value.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`read`](Self::read).
+            pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+                Ok(self.read(key)?.value)
             }
-            result => result,
+
+            /// Sets `key` to `value` only if the key currently has `version`. Pass 0 to require that the key has no
+            /// value. If the client retries after a broken connection, the store returns the result of the first
+            /// attempt instead of applying the write twice.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`put`](Self::put), and if the cluster has legacy nodes. Check
+            /// [`Error::may_have_taken_effect`] to learn whether the value may have been written. A version mismatch
+            /// is not an error: it is returned as [`Conditional::Differs`].
+            pub fn put_if(
+                &self,
+                key: &[u8],
+                value: &[u8],
+                version: i64,
+            ) -> Result<Conditional, Error> {
+                check_size(key, Some(value))?;
+                let executed =
+                    self.execute(key, Some(value.into()), Terms::write(Some(version)))?;
+                Ok(executed.outcome.into())
+            }
+
+            /// Deletes `key`. Returns whether it had a value.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`put`](Self::put), and at a legacy node, which cannot delete keys.
+            /// Check [`Error::may_have_taken_effect`] to learn whether the key may have been deleted.
+            pub fn delete(&self, key: &[u8]) -> Result<bool, Error> {
+                Ok(self.execute(key, None, Terms::write(None))?.outcome.existed)
+            }
+
+            /// Deletes `key` only if it currently has `version`.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`put_if`](Self::put_if). Check [`Error::may_have_taken_effect`] to
+            /// learn whether the key may have been deleted.
+            pub fn delete_if(&self, key: &[u8], version: i64) -> Result<Conditional, Error> {
+                let executed = self.execute(key, None, Terms::write(Some(version)))?;
+                Ok(executed.outcome.into())
+            }
+
+            /// Adds `by` to the counter at `key`, and returns the new number. The increment takes effect exactly once,
+            /// however often the client has to resend it.
+            ///
+            /// A counter is a signed 64-bit number in decimal text, and a missing key counts as 0. The key keeps its
+            /// expiry, and `ttl` applies only if this call creates the key.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`put`](Self::put), and with the refusal kinds
+            /// [`NotANumber`](RefusalKind::NotANumber), [`Overflow`](RefusalKind::Overflow), and
+            /// [`Unsupported`](RefusalKind::Unsupported) if the cluster has older or legacy nodes. Check
+            /// [`Error::may_have_taken_effect`] before you repeat the call.
+            pub fn increment(
+                &self,
+                key: &[u8],
+                by: i64,
+                ttl: Option<Duration>,
+            ) -> Result<i64, Error> {
+                let executed = self.update(key, None, Terms::increment(by, ttl))?;
+                executed
+                    .sum()
+                    .map_err(|e| Error::Remote(self.peer(), e.into()))
+            }
+
+            /// Makes the value of `key` expire after `ttl`, or never if `ttl` is `None`. Returns false if the key has
+            /// no value. The value stays the same, but gets a new version.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`put`](Self::put), and if the cluster has older or legacy nodes.
+            pub fn touch(&self, key: &[u8], ttl: Option<Duration>) -> Result<bool, Error> {
+                Ok(self
+                    .update(key, None, Terms::touch(ttl, None))?
+                    .outcome
+                    .existed)
+            }
+
+            /// Like [`touch`](Self::touch), but only if the key has a value with `version`. The result has the
+            /// new version, which the next renewal must name. It is `Differs(0)` if the value is gone or has expired.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`touch`](Self::touch).
+            pub fn touch_if(
+                &self,
+                key: &[u8],
+                ttl: Option<Duration>,
+                version: i64,
+            ) -> Result<Conditional, Error> {
+                self.update(key, None, Terms::touch(ttl, Some(version)))
+                    .map(touched)
+            }
+
+            /// Like [`put`](Self::put), but the new value expires when the present value would have. If the key
+            /// has no value, the new value does not expire.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`touch`](Self::touch).
+            pub fn put_keeping_ttl(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+                self.update(key, Some(value), Terms::keep_ttl(None))
+                    .map(drop)
+            }
+
+            /// Like [`put_keeping_ttl`](Self::put_keeping_ttl), but with the condition of
+            /// [`put_if`](Self::put_if).
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`touch`](Self::touch).
+            pub fn put_keeping_ttl_if(
+                &self,
+                key: &[u8],
+                value: &[u8],
+                version: i64,
+            ) -> Result<Conditional, Error> {
+                let executed = self.update(key, Some(value), Terms::keep_ttl(Some(version)))?;
+                Ok(executed.outcome.into())
+            }
+
+            fn update(
+                &self,
+                key: &[u8],
+                value: Option<&[u8]>,
+                terms: Terms,
+            ) -> Result<Executed, Error> {
+                restart_if_aborted(|| self.execute_update(key, value, terms))
+            }
         }
-    }
+    };
 }
+
+impl_operations!(RingClient);
+impl_operations!(StoreClient);
 
 /// Executes an update, and starts it again if it was rolled back, which can happen during a failover. Such an
 /// update has had no effect, and unlike a conditional write it leaves nothing for the caller to reconsider.

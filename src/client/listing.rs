@@ -1,0 +1,69 @@
+//! The methods of `RingClient` that list and count keys.
+
+use super::ring::RingClient;
+use super::scan::{Scan, list_through_node};
+use crate::base::error::Error;
+use crate::diststore::KeyPage;
+use crate::protocol::scan::list::{PageLimits, list};
+use crate::protocol::scan::network_scan::SETTLE_TIMEOUT;
+use crate::sys::Instant;
+
+/// The maximum total size of the keys in one page of a listing, in bytes.
+const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;
+
+/// The page size of a command that reads all pages. Small pages let its output start at once, but they are only
+/// affordable if the members can look up keys in order.
+const PAGE_OF_MANY: PageLimits = PageLimits {
+    keys: 10_000,
+    keys_if_unsorted: 2_000_000,
+    bytes: MAX_LISTED_BYTES,
+};
+
+impl RingClient {
+    /// Returns one page of the keys that start with `prefix`, in byte order. A page holds at most `max_keys`
+    /// keys, and never more than 256 MiB. Pass an empty `cursor` for the first page, and the cursor of the
+    /// previous page after that.
+    ///
+    /// A key that has a value during the whole listing appears in exactly one page. The cost of a call
+    /// depends on the size of its page, unless a member is so old that it must scan all its keys for each page.
+    /// During a rebalance, the call waits for up to two minutes.
+    ///
+    /// # Errors
+    /// Fails if a member does not reply or does not finish rebalancing in time, or if some keys may be on the
+    /// other side of a network partition.
+    pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
+        self.list_within(prefix, cursor, PageLimits::new(max_keys, MAX_LISTED_BYTES))
+    }
+
+    /// Works like [`list`](RingClient::list), with the page size that suits a caller that reads all pages.
+    pub(crate) fn list_next(&self, prefix: &[u8], cursor: &[u8]) -> Result<KeyPage, Error> {
+        self.list_within(prefix, cursor, PAGE_OF_MANY)
+    }
+
+    fn list_within(
+        &self,
+        prefix: &[u8],
+        cursor: &[u8],
+        limits: PageLimits,
+    ) -> Result<KeyPage, Error> {
+        let deadline = || Instant::now() + SETTLE_TIMEOUT;
+        match list(self, (prefix, cursor), limits, deadline) {
+            Err(Error::NoPeer(_)) if self.router.is_relayed() => {
+                list_through_node(self, prefix, cursor, limits.keys_if_unsorted)
+            }
+            page => page,
+        }
+    }
+
+    /// Counts the keys that start with `prefix`. Like [`list`](RingClient::list), it waits during a rebalance.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`list`](RingClient::list).
+    pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
+        let (mut scan, mut count) = (Scan::new(self, prefix, false), 0);
+        while let Some(chunk) = scan.next_chunk()? {
+            count += chunk.keys.len() as u64;
+        }
+        Ok(count)
+    }
+}
