@@ -24,6 +24,7 @@ mod by_node;
 mod listing;
 pub(crate) mod liveness;
 mod lock;
+mod operations;
 mod pace;
 mod prefix_watch;
 mod refusals;
@@ -33,7 +34,6 @@ pub(crate) mod scan;
 mod store_client;
 pub(crate) mod topology;
 pub(crate) mod unwritten;
-mod updates;
 mod values;
 mod watch;
 
