@@ -1,5 +1,7 @@
 //! The options that describe the format of an input file, and the results that every parser returns.
 
+use std::io;
+
 use encoding_rs::Encoding;
 
 /// The formats of an input file.
@@ -79,4 +81,9 @@ pub(super) fn expiry(text: &[u8]) -> Result<Option<i64>, String> {
     let time = (!text.is_empty()).then(|| String::from_utf8_lossy(text).parse());
     time.transpose()
         .map_err(|_| "expires_at must be a whole number of milliseconds since 1970".into())
+}
+
+/// Creates an error that blames the content of the file, as opposed to a failure to read it.
+pub(super) fn invalid(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Read};
 
 use flate2::bufread::GzDecoder;
 
-use super::text::invalid;
+use super::format::invalid;
 
 /// The decompressed content of a file. Reports a failure to decompress as an error in the content of the file.
 pub(super) struct Unzipped<R> {

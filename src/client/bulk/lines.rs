@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Cursor, ErrorKind, Read};
 
 use memchr::memchr2;
 
-use super::text::invalid;
+use super::format::invalid;
 use super::tsv::{BadLine, MAX_LINE};
 use crate::base::error::Error;
 

@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
+use super::format::invalid;
 use super::gzip::Unzipped;
 
 /// The maximum number of bytes that are inspected to detect compression and encoding.
@@ -140,11 +141,6 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
         ascii.len() > least.max(1) && breaks(&ascii) * 3 >= breaks(head) * 2
     };
     fits(0).then_some(UTF_16LE).or(fits(1).then_some(UTF_16BE))
-}
-
-/// Creates an error that blames the content of the file, as opposed to a failure to read it.
-pub(super) fn invalid(message: String) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, message)
 }
 
 /// Converts text from another encoding to UTF-8. The buffer passed to `read` must have room for at least one

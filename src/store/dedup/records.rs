@@ -10,8 +10,24 @@ use std::ops::Range;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-use super::result_cache::{WriteId, WriteOutcome, WriteStatus};
+use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::sys::Buffer;
+
+/// What this node knows about a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteStatus {
+    /// Another node has asked about the write and may execute it. This node must therefore ask the other
+    /// nodes before it executes the write itself.
+    AskedFor,
+    /// The write has this result. The result can still change while the write is pending.
+    Known(WriteOutcome),
+    /// This node is executing the write.
+    Running,
+    /// This node has no record of the write, so it has not seen the write in the last 30 seconds.
+    Unknown,
+    /// The cache has overflowed since the write started, so its result may have been evicted.
+    Forgotten,
+}
 
 /// The maximum length of the queue. The last 16 bits of a record's number are then enough to identify it.
 pub(super) const MAX_RECORDS: usize = 1 << 16;

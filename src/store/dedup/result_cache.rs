@@ -18,6 +18,7 @@ use super::records::{MAX_RECORDS, RUN, Record, Records};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::sys::{Mutex, MutexGuard};
 
+pub use super::records::WriteStatus;
 pub use crate::protocol::request::{WriteId, WriteIds, WriteOutcome};
 
 /// The result of one write, in the form in which it is transferred to a new replica of its key.
@@ -40,22 +41,6 @@ pub struct ResultPage {
     pub writes: Vec<CachedResult>,
     /// The position at which the next page starts, or None if this is the last page.
     pub next: Option<u64>,
-}
-
-/// What this node knows about a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteStatus {
-    /// Another node has asked about the write and may execute it. This node must therefore ask the other
-    /// nodes before it executes the write itself.
-    AskedFor,
-    /// The write has this result. The result can still change while the write is pending.
-    Known(WriteOutcome),
-    /// This node is executing the write.
-    Running,
-    /// This node has no record of the write, so it has not seen the write in the last 30 seconds.
-    Unknown,
-    /// The cache has overflowed since the write started, so its result may have been evicted.
-    Forgotten,
 }
 
 /// How long a result is cached, in milliseconds. This must exceed `ATTEMPT_LIFETIME_MS`, so that even the

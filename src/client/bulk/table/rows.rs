@@ -6,9 +6,9 @@ use std::ops::Range;
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 use memchr::memchr_iter;
 
+use crate::client::bulk::format::invalid;
 use crate::client::bulk::lines::{Lines, Sample};
 use crate::client::bulk::marks::Mark;
-use crate::client::bulk::text::invalid;
 use crate::client::bulk::tsv::{MAX_LINE, split_time};
 
 /// The maximum number of fields in a row. It equals the number of columns in a spreadsheet.
