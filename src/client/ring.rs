@@ -30,6 +30,7 @@ use crate::protocol::request::{Executed, SentTo, Terms, WriteIds, WriteReply, Wr
 use crate::protocol::scan::network_scan::Network;
 use crate::protocol::types::{CLIENT_TIMEOUT, Client, PRIMARY_TIMEOUTS, split_client};
 use crate::protocol::versions::Value;
+use crate::protocol::write_queue::WriteQueue;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
@@ -46,7 +47,7 @@ pub use super::values::Mutation;
 pub struct RingClient {
     pub(super) router: Arc<Router>,
     reads: Batcher<Vec<u8>, ReadResult>,
-    writes: WriteForwarder,
+    writes: WriteQueue,
     ids: WriteIds,
     /// True once a lock has found out what the cluster does during a network partition.
     pub(super) knows_split_mode: AtomicBool,
@@ -93,7 +94,7 @@ impl RingClient {
         let primaries = Arc::new(Pool::new(watched, split_client, PRIMARY_TIMEOUTS));
         RingClient {
             reads: router.clone().reader(),
-            writes: WriteForwarder::new(primaries, on_failed, |_, _, _| None),
+            writes: WriteQueue::new(WriteForwarder::new(primaries, on_failed)),
             router,
             ids: WriteIds::default(),
             knows_split_mode: AtomicBool::new(false),

@@ -1,136 +1,31 @@
-//! `WriteForwarder`: sends writes to their primaries in batches.
-//!
-//! Writes that different threads make for the same primary travel together in one call. They are batched even
-//! if the primary is this process, so that it can replicate them together. Both store nodes and clients that
-//! know the ring use the forwarder.
+//! `WriteForwarder`: sends a batch of writes over the network to its primary. Both store nodes and clients that
+//! know the ring use it.
 
 use std::sync::Arc;
 
 use super::primary_clocks::PrimaryClocks;
+use super::write_queue::Destination;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::ProcessId;
-use crate::protocol::request::{SentTo, WriteReply, WriteRequest};
+use crate::protocol::request::{WriteReply, WriteRequest};
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::wire::{from_request, has_updates, to_updates};
-use crate::rpc::batcher::{Batcher, Item, OnReply};
 use crate::rpc::pool::Pool;
 use crate::sys::Instant;
-
-/// The maximum size of the writes in one call, in bytes, unless a single write is larger.
-const MAX_BATCH: usize = 256 * 1024;
-
-/// The estimated number of bytes that a write adds to a message in addition to its key and value.
-const OVERHEAD: usize = 64;
 
 /// The callback that is told when a call to a primary has failed. It runs on the thread that made the call.
 type OnFailedCall = dyn Fn(&Location, &Error) + Send + Sync;
 
-/// Says whether the thread that starts a write may make the call to the primary itself.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum SendMode {
-    /// The thread may make one call and block until it ends, which avoids waking another thread.
-    MayBlock,
-    /// Background threads make all calls.
-    Background,
-}
-
-/// Sends writes to their primaries. It is shared between threads.
-pub(crate) struct WriteForwarder {
-    calls: Batcher<WriteRequest, WriteReply>,
-}
-
 /// Makes the calls to the primaries that are other processes.
-struct RemotePrimaries {
+pub(crate) struct WriteForwarder {
     pool: Arc<Pool<SplitStoreClient>>,
     clocks: PrimaryClocks,
     on_failed: Box<OnFailedCall>,
 }
 
-/// Returns the primary to which an attempt is addressed.
-fn primary_of(attempt: &WriteRequest) -> &ProcessId {
-    match &attempt.sent_to {
-        SentTo::Primary(primary) => primary,
-        _ => unreachable!("a forwarded attempt must be addressed to a primary"),
-    }
-}
-
-impl Item for WriteRequest {
-    fn size(&self) -> usize {
-        let value = self.value.as_ref().map_or(0, |value| value.len());
-        self.key.len() + value + OVERHEAD
-    }
-
-    /// Returns true if both writes are addressed to the same process. The same address is not enough, because
-    /// a message names one generation of the primary.
-    fn can_join(&self, first: &WriteRequest) -> bool {
-        self.sent_to == first.sent_to
-    }
-}
-
-impl WriteForwarder {
-    /// Creates a forwarder that calls primaries over the connections in `pool`.
-    ///
-    /// Each batch is first offered to `execute_locally`. If the batch's primary is this process, that function
-    /// must call its last argument to report the batch as sent, execute the writes, and return the replies.
-    /// Otherwise it must return None, and the forwarder calls the primary.
-    pub fn new(
-        pool: Arc<Pool<SplitStoreClient>>,
-        on_failed: impl Fn(&Location, &Error) + Send + Sync + 'static,
-        execute_locally: impl Fn(&ProcessId, &[WriteRequest], &dyn Fn()) -> Option<Vec<WriteReply>>
-        + Send
-        + Sync
-        + 'static,
-    ) -> WriteForwarder {
-        let remote = RemotePrimaries {
-            pool,
-            clocks: PrimaryClocks::default(),
-            on_failed: Box::new(on_failed),
-        };
-        let call = move |_: &Location, writes: &[WriteRequest], on_sent: &dyn Fn()| {
-            let primary = primary_of(&writes[0]);
-            match execute_locally(primary, writes, on_sent) {
-                Some(replies) => replies,
-                None => remote.write(primary, writes, on_sent),
-            }
-        };
-        let calls = Batcher::new(MAX_BATCH, call);
-        WriteForwarder { calls }
-    }
-
-    /// Sends writes to their primaries in parallel, and returns the replies in the same order. A reply is None
-    /// if the call failed, in which case the write may or may not have been executed.
-    ///
-    /// Blocks for up to three times the timeouts of a call. It may have to wait for a call that is already in
-    /// flight, then ask for the primary's clock, and then send the writes. Writes that fill several messages
-    /// take one call for each of them.
-    pub fn send(&self, writes: Vec<WriteRequest>) -> Vec<Option<WriteReply>> {
-        let size: usize = writes.iter().map(Item::size).sum();
-        // Full messages gain nothing from the queue. Without it, the primary can work on several at once.
-        if size >= MAX_BATCH && writes.iter().all(|write| write.can_join(&writes[0])) {
-            let primary = &primary_of(&writes[0]).location;
-            return self.calls.call_at_once(primary, &writes);
-        }
-        let write = |write: WriteRequest| (primary_of(&write).location.clone(), write);
-        self.calls.call(writes.into_iter().map(write).collect())
-    }
-
-    /// Starts to send writes to their primaries, and passes each reply to the write's callback, which must not
-    /// block. The callback gets None if the call failed, in which case the write may or may not have been
-    /// executed.
-    pub fn start(&self, writes: Vec<(WriteRequest, OnReply<WriteReply>)>, mode: SendMode) {
-        let write = |(write, on_reply)| (primary_of(&write).location.clone(), write, on_reply);
-        let writes = writes.into_iter().map(write).collect();
-        match mode {
-            SendMode::MayBlock => self.calls.submit(writes),
-            SendMode::Background => self.calls.post(writes),
-        }
-    }
-}
-
-impl RemotePrimaries {
-    /// Sends a batch of writes to `primary` and returns the replies. Returns an empty list if a call fails.
+impl Destination for WriteForwarder {
     fn write(
         &self,
         primary: &ProcessId,
@@ -151,6 +46,20 @@ impl RemotePrimaries {
         };
         self.call(primary, writes, encode, on_sent)
             .unwrap_or_default()
+    }
+}
+
+impl WriteForwarder {
+    /// Creates a forwarder that calls primaries over the connections in `pool`.
+    pub fn new(
+        pool: Arc<Pool<SplitStoreClient>>,
+        on_failed: impl Fn(&Location, &Error) + Send + Sync + 'static,
+    ) -> WriteForwarder {
+        WriteForwarder {
+            pool,
+            clocks: PrimaryClocks::default(),
+            on_failed: Box::new(on_failed),
+        }
     }
 
     /// Makes one call with `writes`, in the form that `encode` returns, and records the primary's clock from

@@ -6,7 +6,7 @@
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
 //! | `request`, `updates` | What a caller can ask of a write, and the result. |
 //! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what older nodes lack. |
-//! | `forwarder`, `primary_clocks` | How a write is sent to its primary. |
+//! | `write_queue`, `forwarder`, `primary_clocks` | How a write is sent to its primary. |
 //! | `scan` | How the keys of all members are read. |
 
 pub mod features;
@@ -21,6 +21,7 @@ pub mod types;
 pub mod updates;
 pub mod versions;
 pub mod wire;
+pub(crate) mod write_queue;
 
 /// The store's service type. It also identifies version 1 of the protocol between nodes.
 ///

@@ -27,6 +27,7 @@ use super::restart::Restart;
 use super::storage::Storage;
 use super::watching::Watches;
 use super::writing::expiry::Expiry;
+use super::writing::inbox::Inbox;
 use super::writing::oneway_puts::OnewayPuts;
 use super::writing::primary::Primary;
 use super::writing::writer::Writer;
@@ -57,7 +58,7 @@ pub struct Store {
     pub(super) dedup: Arc<Deduplicator>,
     pub(super) receiver: Arc<ReplicaReceiver>,
     pub(super) coordinator: Arc<Coordinator>,
-    pub(super) primary: Arc<Primary>,
+    pub(super) inbox: Arc<Inbox>,
     pub(super) writer: Arc<Writer>,
     pub(super) expiry: Arc<Expiry>,
     pub(super) oneway: OnewayPuts,
@@ -99,7 +100,8 @@ impl Store {
             &dedup,
             &coordinator,
         );
-        let writer = Writer::new(&view, &peers, &guard, &primary, limits);
+        let inbox = Inbox::new(&primary);
+        let writer = Writer::new(&view, &peers, &guard, &inbox, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
         let fetcher = Fetcher::new(&view, &storage, &guard, &lookup, &expiry);
         let members = Members::new(&view, &peers, &confirmations, &losses);
@@ -126,7 +128,7 @@ impl Store {
             dedup,
             receiver,
             coordinator,
-            primary,
+            inbox,
             writer,
             expiry,
             fetcher,

@@ -71,13 +71,7 @@ impl StoreHandler {
             generation,
             ..self.view.routing().me().clone()
         };
-        // Increments of one key from different callers would otherwise take turns at the key's lock, and each
-        // would need a round of replication of its own.
-        let replies = if requests.iter().any(|request| request.amount().is_some()) {
-            self.writer.attempt_in_batch(&primary, requests)
-        } else {
-            self.primary.write_as_primary(&primary, &requests)
-        };
+        let replies = self.inbox.execute(&primary, requests);
         let results: Vec<wire::WriteResult> = replies.into_iter().map(Into::into).collect();
         wire::PrimaryReply::new(results, self.view.clock_ms() as i64)
     }

@@ -3,8 +3,8 @@
 //!
 //! 1. The `writer` on the node that the client called checks the write, and gives it an id and a deadline.
 //!    It repeats the next step until the write has a result or the deadline has passed.
-//! 2. The `forwarder` sends the write to the key's primary, in one batch with other writes for that primary.
-//!    It uses [`primary_clocks`] to express the deadline on the primary's clock.
+//! 2. The write reaches the `inbox` of the key's primary. If that is another node, `protocol::forwarder` sends it
+//!    there, in one batch with other writes and with its deadline on the primary's clock.
 //! 3. The `primary` locks the key, so that the writes of one key run one after another. It recognizes a
 //!    retry, checks the write's condition, and assigns a version that is larger than the previous version.
 //! 4. The module `replication` sends the write to the other replicas and commits it.
@@ -19,6 +19,7 @@
 //! This module calls `replication` and the parts below it.
 
 pub(super) mod expiry;
+pub(super) mod inbox;
 pub(super) mod oneway_puts;
 pub(super) mod primary;
 pub(crate) mod writer;

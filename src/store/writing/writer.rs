@@ -16,21 +16,22 @@ use std::sync::atomic::Ordering::Relaxed;
 use foldhash::fast::RandomState;
 use log::debug;
 
-use super::primary::Primary;
+use super::inbox::Inbox;
 use crate::base::collector::Collector;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
 use crate::protocol::features::Feature;
-use crate::protocol::forwarder::{SendMode, WriteForwarder};
+use crate::protocol::forwarder::WriteForwarder;
 use crate::protocol::limits::{MAX_VALUE, StoreLimits};
-use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::placement::Key;
 use crate::protocol::request::{
     Condition, Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
 use crate::protocol::types::{CALL_TIMEOUT, Mutation};
 use crate::protocol::versions::Value;
 use crate::protocol::wire::has_updates;
+use crate::protocol::write_queue::{SendMode, WriteQueue};
 use crate::rpc::batcher::OnReply;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -51,7 +52,10 @@ pub(crate) struct Writer {
     view: Arc<View>,
     guard: Arc<PartitionGuard>,
     limits: StoreLimits,
-    forwarder: WriteForwarder,
+    /// Takes the writes whose primary is this node.
+    inbox: Arc<Inbox>,
+    /// Takes the writes whose primaries are other nodes.
+    forwarded: WriteQueue,
     /// The writes that need another attempt, or None while the retrier is not running. The lock is held only
     /// to add or take writes.
     retry_queue: Mutex<Option<Vec<OpenWrite>>>,
@@ -64,11 +68,10 @@ impl Writer {
         view: &Arc<View>,
         peers: &Peers,
         guard: &Arc<PartitionGuard>,
-        primary: &Arc<Primary>,
+        inbox: &Arc<Inbox>,
         limits: StoreLimits,
     ) -> Arc<Writer> {
         let node = view.node.clone();
-        let own_location = view.node.location().clone();
         let on_failed = move |primary: &Location, error: &Error| {
             debug!("could not forward writes to their primary: {error}");
             // An unknown method means that the primary has exited too, and that a legacy node may have
@@ -77,23 +80,13 @@ impl Writer {
                 node.report_unreachable(primary, error);
             }
         };
-        // The reference is weak, because an idle thread of the forwarder can outlive the store. A strong
-        // reference would keep the data directory open for that long.
-        let primary = Arc::downgrade(primary);
-        let execute_locally =
-            move |process: &ProcessId, writes: &[WriteRequest], on_sent: &dyn Fn()| {
-                if process.location != own_location {
-                    return None;
-                }
-                let primary = primary.upgrade()?;
-                on_sent();
-                Some(primary.write_as_primary(process, writes))
-            };
+        let forwarder = WriteForwarder::new(peers.primaries.clone(), on_failed);
         Arc::new(Writer {
             view: view.clone(),
             guard: guard.clone(),
             limits,
-            forwarder: WriteForwarder::new(peers.primaries.clone(), on_failed, execute_locally),
+            inbox: inbox.clone(),
+            forwarded: WriteQueue::new(forwarder),
             retry_queue: Mutex::default(),
             ids: WriteIds::default(),
         })
@@ -193,22 +186,6 @@ impl Writer {
         self.send(vec![write], SendMode::MayBlock);
     }
 
-    /// Makes one attempt at writes that were sent to `primary`, a process at this node's address, in the same
-    /// batches as the writes of this node's own clients. Blocks for two batches at most.
-    pub fn attempt_in_batch(
-        &self,
-        primary: &ProcessId,
-        mut requests: Vec<WriteRequest>,
-    ) -> Vec<WriteReply> {
-        for request in &mut requests {
-            request.sent_to = SentTo::Primary(primary.clone());
-        }
-        let replies = self.forwarder.send(requests).into_iter();
-        replies
-            .map(|reply| reply.unwrap_or(WriteReply::Pending))
-            .collect()
-    }
-
     /// Checks that this node can accept the writes of one call.
     ///
     /// # Errors
@@ -239,7 +216,7 @@ impl Writer {
     fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, mode: SendMode) {
         // The primary is looked up again for every attempt, so that a retry follows a failover.
         let routing = self.view.routing().clone();
-        let mut attempts = Vec::with_capacity(writes.len());
+        let (mut local, mut remote) = (Vec::new(), Vec::new());
         for (mut request, on_done) in writes {
             let primary = routing.primary(Key::new(&request.key));
             let Some(primary) = primary.filter(|primary| routing.may_forward_to(primary)) else {
@@ -269,22 +246,39 @@ impl Writer {
                     attempt.condition = Some(Condition::Version(0));
                 }
             }
-            let writer = self.clone();
-            let on_reply: OnReply<WriteReply> = Box::new(move |reply| {
-                // Without a reply, the write may already have run. Retrying is still safe, because the
-                // primary recognizes the write's id.
-                match reply.and_then(WriteReply::into_result) {
-                    Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
-                        request.restart(writer.ids.next());
-                        writer.retry_later((request, on_done));
-                    }
-                    Some(result) => on_done(result),
-                    None => writer.retry_later((request, on_done)),
-                }
-            });
-            attempts.push((attempt, on_reply));
+            let on_reply = self.on_reply((request, on_done));
+            if primary.location == *self.view.node.location() {
+                local.push((attempt, on_reply));
+            } else {
+                remote.push((attempt, on_reply));
+            }
         }
-        self.forwarder.start(attempts, mode);
+        if local.is_empty() {
+            self.forwarded.start(remote, mode);
+            return;
+        }
+        // This thread may execute the local writes, so the others must not wait for it.
+        if !remote.is_empty() {
+            self.forwarded.start(remote, SendMode::Background);
+        }
+        self.inbox.start(local, mode);
+    }
+
+    /// Returns the callback for the reply to an attempt, which either ends the write or queues it for the retrier.
+    fn on_reply(self: &Arc<Self>, (mut request, on_done): OpenWrite) -> OnReply<WriteReply> {
+        let writer = self.clone();
+        Box::new(move |reply| {
+            // Without a reply, the write may already have run. Retrying is still safe, because the
+            // primary recognizes the write's id.
+            match reply.and_then(WriteReply::into_result) {
+                Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
+                    request.restart(writer.ids.next());
+                    writer.retry_later((request, on_done));
+                }
+                Some(result) => on_done(result),
+                None => writer.retry_later((request, on_done)),
+            }
+        })
     }
 
     /// Queues a write for the retrier, and starts the retrier if it is not running.

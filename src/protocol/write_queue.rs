@@ -1,0 +1,101 @@
+//! `WriteQueue`: combines the writes that different threads make for the same primary into batches.
+
+use super::placement::ProcessId;
+use super::request::{SentTo, WriteReply, WriteRequest};
+use crate::base::location::Location;
+use crate::rpc::batcher::{Batcher, Item, OnReply};
+
+/// The maximum size of the writes in one call, in bytes, unless a single write is larger.
+const MAX_BATCH: usize = 256 * 1024;
+
+/// The estimated number of bytes that a write adds to a message in addition to its key and value.
+const OVERHEAD: usize = 64;
+
+/// Says whether the thread that starts a write may make the call to the primary itself.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SendMode {
+    /// The thread may make one call and block until it ends, which avoids waking another thread.
+    MayBlock,
+    /// Background threads make all calls.
+    Background,
+}
+
+/// One attempt of a write, and the callback that receives its reply.
+pub(crate) type Attempt = (WriteRequest, OnReply<WriteReply>);
+
+/// Where the batches of a queue go: over the network, or to the primary in this process.
+pub(crate) trait Destination: Send + Sync + 'static {
+    /// Has `primary` execute the writes, and returns the replies in order, or no replies if that fails. Calls
+    /// `on_sent` as soon as the writes are on their way.
+    fn write(
+        &self,
+        primary: &ProcessId,
+        writes: &[WriteRequest],
+        on_sent: &dyn Fn(),
+    ) -> Vec<WriteReply>;
+}
+
+/// Batches writes by their primaries. It is shared between threads.
+pub(crate) struct WriteQueue {
+    calls: Batcher<WriteRequest, WriteReply>,
+}
+
+impl WriteQueue {
+    pub fn new(destination: impl Destination) -> WriteQueue {
+        let call = move |_: &Location, writes: &[WriteRequest], on_sent: &dyn Fn()| {
+            destination.write(primary_of(&writes[0]), writes, on_sent)
+        };
+        let calls = Batcher::new(MAX_BATCH, call);
+        WriteQueue { calls }
+    }
+
+    /// Sends writes to their primaries in parallel, and returns the replies in the same order. A reply is None
+    /// if the call failed, in which case the write may or may not have been executed.
+    ///
+    /// Blocks for up to three times the timeouts of a call. It may have to wait for a call that is already in
+    /// flight, then ask for the primary's clock, and then send the writes. Writes that fill several messages
+    /// take one call for each of them.
+    pub fn send(&self, writes: Vec<WriteRequest>) -> Vec<Option<WriteReply>> {
+        let size: usize = writes.iter().map(Item::size).sum();
+        // Full messages gain nothing from the queue. Without it, the primary can work on several at once.
+        if size >= MAX_BATCH && writes.iter().all(|write| write.can_join(&writes[0])) {
+            let primary = &primary_of(&writes[0]).location;
+            return self.calls.call_at_once(primary, &writes);
+        }
+        let write = |write: WriteRequest| (primary_of(&write).location.clone(), write);
+        self.calls.call(writes.into_iter().map(write).collect())
+    }
+
+    /// Starts to send writes to their primaries, and passes each reply to the write's callback, which must not
+    /// block. The callback gets None if the call failed, in which case the write may or may not have been
+    /// executed.
+    pub fn start(&self, writes: Vec<Attempt>, mode: SendMode) {
+        let write = |(write, on_reply)| (primary_of(&write).location.clone(), write, on_reply);
+        let writes = writes.into_iter().map(write).collect();
+        match mode {
+            SendMode::MayBlock => self.calls.submit(writes),
+            SendMode::Background => self.calls.post(writes),
+        }
+    }
+}
+
+/// Returns the primary to which an attempt is addressed.
+fn primary_of(attempt: &WriteRequest) -> &ProcessId {
+    match &attempt.sent_to {
+        SentTo::Primary(primary) => primary,
+        _ => unreachable!("a forwarded attempt must be addressed to a primary"),
+    }
+}
+
+impl Item for WriteRequest {
+    fn size(&self) -> usize {
+        let value = self.value.as_ref().map_or(0, |value| value.len());
+        self.key.len() + value + OVERHEAD
+    }
+
+    /// Returns true if both writes are addressed to the same process. The same address is not enough, because
+    /// a message names one generation of the primary.
+    fn can_join(&self, first: &WriteRequest) -> bool {
+        self.sent_to == first.sent_to
+    }
+}
