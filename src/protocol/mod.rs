@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `placement`, `stripes` | Where a key is: on which nodes, and in which part of their tables. |
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
-//! | `request`, `updates` | What a caller can ask of a write, and the result. |
+//! | `request`, `updates`, `lifetime` | What a caller can ask of a write, and the result. |
 //! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what older nodes lack. |
 //! | `write_queue`, `forwarder`, `primary_clocks` | How a write is sent to its primary. |
 //! | `scan` | How the keys of all members are read. |
 
 pub mod features;
 pub(crate) mod forwarder;
+pub mod lifetime;
 pub mod limits;
 pub mod placement;
 pub mod primary_clocks;

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use super::lifetime::Lifetime;
 use super::placement::ProcessId;
-use super::types::{Mutation, expiry_of};
+use super::types::Mutation;
 use super::updates::Update;
 use super::versions::{Entry, Value};
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
@@ -81,41 +82,30 @@ pub struct WriteRequest {
     pub deadline: Instant,
     /// The condition that the key must meet for the write to take effect, if there is one.
     pub condition: Option<Condition>,
-    /// When the value expires. The primary converts this to cluster time.
-    pub expires: Option<Lifetime>,
-    /// The expiry in cluster time, if the caller wants exactly that. An older primary does not get it.
-    pub expires_at: Option<i64>,
+    /// How long the value lives, if it expires.
+    pub lifetime: Option<Lifetime>,
     /// The destination of the latest attempt that this process has sent.
     pub sent_to: SentTo,
     /// True if this process chose the id, and starts the write again under a new id if it is rolled back.
     pub may_restart: bool,
 }
 
-/// How long the value of a write lives.
-#[derive(Debug, Clone, Copy)]
-pub enum Lifetime {
-    /// It lives for this many milliseconds from when it is written. A delay on the way does not shorten that.
-    For(i64),
-    /// It lives until this time on this process's clock.
-    Until(Instant),
-}
-
 /// Everything that a caller can ask of a write, apart from its key and its value.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Terms {
-    /// The version that the key must have, or 0 if it must have no value.
-    pub if_version: Option<i64>,
+    /// The condition that the key must meet for the write to take effect, if there is one.
+    pub condition: Option<Condition>,
     /// How the new entry derives from the key's current entry, if it does.
     pub update: Option<Update>,
-    /// The time to live, which counts from when the value is written. A date of expiry is part of the value.
-    pub ttl: Option<Duration>,
+    /// How long the value lives, if it expires.
+    pub lifetime: Option<Lifetime>,
 }
 
 impl Terms {
     /// Returns the terms of an ordinary write or deletion.
     pub fn write(if_version: Option<i64>) -> Terms {
         Terms {
-            if_version,
+            condition: if_version.map(Condition::Version),
             ..Terms::default()
         }
     }
@@ -123,7 +113,7 @@ impl Terms {
     /// Returns the terms of a write whose value expires after `ttl`.
     pub fn expiring(ttl: Duration, if_version: Option<i64>) -> Terms {
         Terms {
-            ttl: Some(ttl),
+            lifetime: Lifetime::of_ttl(ttl),
             ..Terms::write(if_version)
         }
     }
@@ -131,27 +121,27 @@ impl Terms {
     /// Returns the terms of an increment. `ttl` applies if the increment creates the key.
     pub fn increment(amount: i64, ttl: Option<Duration>) -> Terms {
         Terms {
-            if_version: None,
+            condition: None,
             update: Some(Update::Increment(amount)),
-            ttl,
+            lifetime: ttl.and_then(Lifetime::of_ttl),
         }
     }
 
     /// Returns the terms of a touch.
     pub fn touch(ttl: Option<Duration>, if_version: Option<i64>) -> Terms {
         Terms {
-            if_version,
+            condition: if_version.map(Condition::Version),
             update: Some(Update::Touch),
-            ttl,
+            lifetime: ttl.and_then(Lifetime::of_ttl),
         }
     }
 
     /// Returns the terms of a write that keeps the expiry.
     pub fn keep_ttl(if_version: Option<i64>) -> Terms {
         Terms {
-            if_version,
+            condition: if_version.map(Condition::Version),
             update: Some(Update::KeepTtl),
-            ttl: None,
+            lifetime: None,
         }
     }
 }
@@ -172,8 +162,7 @@ impl WriteRequest {
     pub fn new((key, value): Mutation, id: WriteId, time: Duration) -> WriteRequest {
         let started = Instant::now();
         WriteRequest {
-            expires: expiry_of(value.as_ref()).map(Lifetime::Until),
-            expires_at: None,
+            lifetime: value.as_ref().and_then(Lifetime::of_value),
             key,
             value,
             id,
@@ -189,12 +178,9 @@ impl WriteRequest {
 
     /// Returns this write with the given terms.
     pub fn with(mut self, terms: Terms) -> WriteRequest {
-        self.condition = terms.if_version.map(Condition::Version);
+        self.condition = terms.condition;
         self.update = terms.update;
-        if let Some(ttl) = terms.ttl {
-            // A time to live that the clock cannot express never ends.
-            self.expires = i64::try_from(ttl.as_millis()).ok().map(Lifetime::For);
-        }
+        self.lifetime = terms.lifetime.or(self.lifetime);
         self
     }
 
@@ -222,27 +208,25 @@ impl WriteRequest {
         self.clone()
     }
 
-    /// Returns the remaining time to live in milliseconds, or None if the value does not expire. The result is
-    /// at least 1, even if the expiry time has passed.
-    pub fn ttl(&self) -> Option<i64> {
-        let millis = match self.expires? {
-            Lifetime::For(millis) => millis,
-            Lifetime::Until(end) => {
-                let remaining = end.saturating_duration_since(Instant::now());
-                i64::try_from(remaining.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX)
-            }
-        };
-        Some(millis.max(1))
-    }
-
     /// Returns the time to live that begins when this write takes effect, in milliseconds. Returns None if the
     /// value gets a date, keeps its expiry or does not expire. `has_value` says whether the key has a value before.
     pub fn own_ttl(&self, has_value: bool) -> Option<i64> {
         let keeps_expiry =
             has_value && matches!(self.update, Some(Update::Increment(_) | Update::KeepTtl));
-        match self.expires? {
-            Lifetime::For(_) if !keeps_expiry && self.expires_at.is_none() => self.ttl(),
-            Lifetime::For(_) | Lifetime::Until(_) => None,
+        match self.lifetime? {
+            lifetime @ Lifetime::For(_) if !keeps_expiry => Some(lifetime.remaining()),
+            _ => None,
+        }
+    }
+
+    /// Replaces an exact expiry or condition, which travels only in an update, by the nearest thing that a plain
+    /// write can say. Older primaries need this.
+    pub fn approximate(&mut self) {
+        if let Some(Lifetime::Exactly(_, end)) = self.lifetime {
+            self.lifetime = Some(Lifetime::Until(end));
+        }
+        if self.condition == Some(Condition::NoEntry) {
+            self.condition = Some(Condition::Version(0));
         }
     }
 
@@ -282,7 +266,7 @@ impl WriteRequest {
 
     /// Returns why a cluster with legacy nodes cannot execute this write, or None if it can.
     pub fn refusal_if_mixed(&self) -> Option<&'static str> {
-        if self.expires.is_some() && !self.is_deletion() {
+        if self.lifetime.is_some() && !self.is_deletion() {
             return Some(NO_EXPIRY);
         }
         match self.condition {

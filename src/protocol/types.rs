@@ -75,11 +75,6 @@ pub(crate) fn wait_millis(time: Duration) -> i32 {
     time.min(MAX_WAIT).as_micros().div_ceil(1_000) as i32
 }
 
-/// Converts the expiry time of a caller's value from this host's wall clock to an `Instant`.
-pub(crate) fn expiry_of(value: Option<&Value>) -> Option<Instant> {
-    in_millis(value?.expires_at()?.saturating_sub(unix_millis()))
-}
-
 /// Returns the instant `millis` milliseconds from now. A negative number counts as zero.
 pub(crate) fn in_millis(millis: i64) -> Option<Instant> {
     Instant::now().checked_add(Duration::from_millis(millis.max(0) as u64))

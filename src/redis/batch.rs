@@ -21,7 +21,8 @@ use super::operation::{ExpireIf, Expiry, Operation, Set, SetIf, SetReply, State,
 use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
 use super::syntax::KeyOperation;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::request::{Executed, Terms};
+use crate::protocol::lifetime::Lifetime;
+use crate::protocol::request::{Condition, Executed, Terms};
 use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
 use crate::store::store::Store;
 use crate::store::{Entry, Value};
@@ -75,15 +76,21 @@ pub(super) fn direct_write(
     };
     match *operation {
         Operation::Delete => Some((
-            change(key, None, Terms::write(None), Expiry::Never),
+            client_write(store, key, None, Terms::write(None), Expiry::Never),
             Acknowledgement::Existed,
         )),
         Operation::Increment(amount) => Some((
-            change(key, None, Terms::increment(amount, None), Expiry::Keep),
+            client_write(
+                store,
+                key,
+                None,
+                Terms::increment(amount, None),
+                Expiry::Keep,
+            ),
             Acknowledgement::Number,
         )),
         Operation::Expire(expiry, only) if only == ExpireIf::default() && !is_over(expiry) => {
-            let touch = change(key, None, Terms::touch(None, None), expiry);
+            let touch = client_write(store, key, None, Terms::touch(None, None), expiry);
             Some((touch, Acknowledgement::Existed))
         }
         Operation::Set(set) if set.reply != SetReply::OldValue && !is_over(set.expiry) => {
@@ -97,27 +104,30 @@ pub(super) fn direct_write(
                 Expiry::Keep => Terms::keep_ttl(if_version),
                 _ => Terms::write(if_version),
             };
-            let write = change(key, Some(set.value), terms, set.expiry);
+            let write = client_write(store, key, Some(set.value), terms, set.expiry);
             Some((write, Acknowledgement::Set(set.reply)))
         }
         _ => None,
     }
 }
 
-fn change(key: &[u8], value: Option<&[u8]>, terms: Terms, expiry: Expiry) -> ClientWrite {
-    let mut change = ClientWrite {
+fn client_write(
+    store: &Store,
+    key: &[u8],
+    value: Option<&[u8]>,
+    terms: Terms,
+    expiry: Expiry,
+) -> ClientWrite {
+    let lifetime = match expiry {
+        Expiry::Keep | Expiry::Never => None,
+        Expiry::At(date) => store.lifetime_until(date),
+        Expiry::After(millis) => Lifetime::of_ttl(Duration::from_millis(millis as u64)),
+    };
+    ClientWrite {
         key: key.to_vec(),
         value: value.map(|value| Value::of(key, value)),
-        terms,
-        expires_at: None,
-        if_no_entry: false,
-    };
-    match expiry {
-        Expiry::Keep | Expiry::Never => (),
-        Expiry::At(date) => change.expires_at = Some(date),
-        Expiry::After(millis) => change.terms.ttl = Some(Duration::from_millis(millis as u64)),
+        terms: Terms { lifetime, ..terms },
     }
-    change
 }
 
 /// Runs the operations, and returns their replies in the same order.
@@ -189,11 +199,11 @@ struct Batch<'a> {
 impl Batch<'_> {
     fn run_round(&mut self, lanes: &mut [Lane<'_>]) {
         self.working_bytes = self.reply_bytes;
-        let (mut steps, mut changes, mut reading) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut steps, mut writes, mut reading) = (Vec::new(), Vec::new(), Vec::new());
         for lane in lanes {
             match self.plan_direct_write(lane) {
-                Some((change, step)) => {
-                    changes.push(change);
+                Some((write, step)) => {
+                    writes.push(write);
                     steps.push((lane, step));
                 }
                 None => reading.push(lane),
@@ -204,15 +214,15 @@ impl Batch<'_> {
         for (lane, entry) in reading.into_iter().zip(entries) {
             match entry {
                 Ok(entry) => {
-                    if let Some((change, replies)) = self.apply(lane, entry, now) {
-                        changes.push(change);
+                    if let Some((write, replies)) = self.apply(lane, entry, now) {
+                        writes.push(write);
                         steps.push((lane, Step::Conditional(replies)));
                     }
                 }
                 Err(error) => self.abandon(lane, error),
             }
         }
-        for ((lane, step), result) in steps.into_iter().zip(self.store.write_all(changes)) {
+        for ((lane, step), result) in steps.into_iter().zip(self.store.write_all(writes)) {
             self.finish(lane, step, result);
         }
     }
@@ -247,8 +257,8 @@ impl Batch<'_> {
         if self.joined_count(lane, count - 1) > 1 {
             return None;
         }
-        let (change, acknowledgement) = direct_write(self.store, lane.key, merged)?;
-        Some((change, Step::Direct(count, acknowledgement)))
+        let (write, acknowledgement) = direct_write(self.store, lane.key, merged)?;
+        Some((write, Step::Direct(count, acknowledgement)))
     }
 
     /// Returns how many of the lane's waiting operations must take effect at one instant, counted from the
@@ -348,9 +358,12 @@ impl Batch<'_> {
             self.working_bytes += state.computed_bytes;
             // An expiry that the value keeps is written as a date. If the value has expired since the read, the
             // new value is then expired too, and the operation counts as having happened at the read.
-            let terms = Terms::write(Some(version));
-            let mut write = change(lane.key, state.value.as_deref(), terms, state.expiry);
-            write.if_no_entry = is_watched && version == 0;
+            let mut terms = Terms::write(Some(version));
+            if is_watched && version == 0 {
+                terms.condition = Some(Condition::NoEntry);
+            }
+            let value = state.value.as_deref();
+            let write = client_write(self.store, lane.key, value, terms, state.expiry);
             return Some((write, replies));
         }
         None

@@ -103,8 +103,6 @@ pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
         key: listed.key,
         value: None,
         terms: Terms::write(None),
-        expires_at: None,
-        if_no_entry: false,
     };
     let mut has_begun = false;
     let flushed = walk(store, b"", &mut |part| {

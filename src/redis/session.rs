@@ -198,14 +198,14 @@ impl<'s> Session<'s> {
         key: &[u8],
         operation: &Operation<'_>,
     ) -> bool {
-        let Some((change, acknowledgement)) = direct_write(self.store, key, operation) else {
+        let Some((write, acknowledgement)) = direct_write(self.store, key, operation) else {
             return false;
         };
         let Some(responder) = self.output.defer(command.name) else {
             return false;
         };
         let resp = self.client.resp;
-        self.store.start_write(change, move |result| {
+        self.store.start_write(write, move |result| {
             respond(responder, &acknowledgement.reply(result), resp);
         });
         true

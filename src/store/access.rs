@@ -10,12 +10,13 @@ use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::node::Node;
+use crate::protocol::lifetime::Lifetime;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
-use crate::protocol::request::{Condition, Lifetime, Terms, WriteRequest};
+use crate::protocol::request::{Terms, WriteRequest};
 use crate::protocol::scan::network_scan::NetworkScan;
 use crate::protocol::stripes::STRIPES;
-use crate::protocol::types::{call_deadline, in_millis};
+use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value};
 
 /// How long an operation of the store keeps trying.
@@ -29,10 +30,6 @@ pub(crate) struct ClientWrite {
     pub key: Vec<u8>,
     pub value: Option<Value>,
     pub terms: Terms,
-    /// The date at which the value expires. The key gets exactly this date, however long the write takes.
-    pub expires_at: Option<i64>,
-    /// True if the key must have no entry, not even a tombstone. This replaces the condition in `terms`.
-    pub if_no_entry: bool,
 }
 
 /// What a node can tell about a key without waiting.
@@ -54,6 +51,13 @@ impl Store {
     /// Returns the present date on the clock by which values expire.
     pub(crate) fn date(&self) -> i64 {
         self.view.node.date_of(self.view.node.time())
+    }
+
+    /// Returns the lifetime that gives a value exactly this expiry date, however long its write takes.
+    pub(crate) fn lifetime_until(&self, date: i64) -> Option<Lifetime> {
+        let node = &self.view.node;
+        let time = date.saturating_sub(node.date_of(0));
+        Lifetime::exactly(time, time.saturating_sub(node.time()))
     }
 
     /// Returns the length of the longest value that this node accepts.
@@ -119,10 +123,10 @@ impl Store {
     /// Starts a write. `on_done` may be called on any thread, and must not block.
     pub(crate) fn start_write(
         &self,
-        change: ClientWrite,
+        write: ClientWrite,
         on_done: impl FnOnce(Written) + Send + 'static,
     ) {
-        let request = self.request_for(change);
+        let request = self.request_for(write);
         match self.writer.check_writes([&request]) {
             Ok(()) => self.writer.start_write((request, Box::new(on_done))),
             Err(refusal) => on_done(Err(refusal)),
@@ -130,20 +134,20 @@ impl Store {
     }
 
     /// Makes writes of distinct keys, and returns their results in order. Each write succeeds or fails alone.
-    pub(crate) fn write_all(&self, changes: Vec<ClientWrite>) -> Vec<Written> {
-        let length = |change: &ClientWrite| change.value.as_ref().map_or(0, |value| value.len());
-        let mut results = Vec::with_capacity(changes.len());
-        let mut rest = changes.into_iter();
+    pub(crate) fn write_all(&self, writes: Vec<ClientWrite>) -> Vec<Written> {
+        let length = |write: &ClientWrite| write.value.as_ref().map_or(0, |value| value.len());
+        let mut results = Vec::with_capacity(writes.len());
+        let mut rest = writes.into_iter();
         while !rest.as_slice().is_empty() {
             let lengths = rest.as_slice().iter().take(MAX_WRITES).map(length);
             let count = fitting(lengths, MAX_VALUE);
             // An oversized write is taken out, because the writer would refuse the whole batch for it.
             let (mut checks, mut requests) = (Vec::with_capacity(count), Vec::with_capacity(count));
-            for change in rest.by_ref().take(count) {
+            for write in rest.by_ref().take(count) {
                 let limits = &self.storage.limits;
-                let check = limits.check_sizes(change.key.len(), length(&change));
+                let check = limits.check_sizes(write.key.len(), length(&write));
                 if check.is_ok() {
-                    requests.push(self.request_for(change));
+                    requests.push(self.request_for(write));
                 }
                 checks.push(check);
             }
@@ -199,20 +203,11 @@ impl Store {
         self.lister.list_keys(prefix, first, limit)
     }
 
-    fn request_for(&self, change: ClientWrite) -> WriteRequest {
-        let request = self.writer.request((change.key, change.value));
-        let mut request = request.with(change.terms);
+    fn request_for(&self, write: ClientWrite) -> WriteRequest {
+        let request = self.writer.request((write.key, write.value));
+        let mut request = request.with(write.terms);
         // A write that was rolled back has had no effect, and its condition is checked again.
         request.may_restart = true;
-        if change.if_no_entry {
-            request.condition = Some(Condition::NoEntry);
-        }
-        if let Some(date) = change.expires_at {
-            let node = &self.view.node;
-            let time = date.saturating_sub(node.date_of(0));
-            request.expires_at = Some(time);
-            request.expires = in_millis(time.saturating_sub(node.time())).map(Lifetime::Until);
-        }
         request
     }
 }

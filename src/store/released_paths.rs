@@ -45,6 +45,7 @@ pub mod unfinished_copies {
 
 /// What is now `protocol::request` and `replicated_write`.
 pub mod request {
+    pub use crate::protocol::lifetime::Lifetime;
     pub use crate::protocol::request::*;
     pub use crate::store::replicated_write::*;
 }

@@ -2,6 +2,7 @@
 
 use super::DecodeError;
 use crate::diststore::{self as wire, UpdateKind};
+use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Condition, WriteRequest};
 use crate::protocol::updates::Update;
 
@@ -9,8 +10,15 @@ use crate::protocol::updates::Update;
 /// or lose their exact expiry or condition.
 pub fn has_updates(requests: &[WriteRequest]) -> bool {
     requests.iter().any(|request| {
-        request.update.is_some() || request.expires_at.is_some() || wants_no_entry(request)
+        request.update.is_some() || exact_expiry(request).is_some() || wants_no_entry(request)
     })
+}
+
+fn exact_expiry(request: &WriteRequest) -> Option<i64> {
+    match request.lifetime? {
+        Lifetime::Exactly(cluster_time, _) => Some(cluster_time),
+        Lifetime::For(_) | Lifetime::Until(_) => None,
+    }
 }
 
 fn wants_no_entry(request: &WriteRequest) -> bool {
@@ -27,7 +35,7 @@ pub fn to_updates(requests: &[WriteRequest], writes: Vec<wire::Write>) -> Vec<wi
             Some(Update::KeepTtl) => UpdateKind::KEEP_TTL,
         };
         wire::Update {
-            expires_at: request.expires_at,
+            expires_at: exact_expiry(request),
             if_no_entry: wants_no_entry(request).then_some(true),
             ..wire::Update::new(kind, write, request.amount())
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::DecodeError;
 use crate::base::refusal::StoreError;
 use crate::diststore as wire;
+use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{
-    Condition, Executed, Lifetime, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply,
-    WriteRequest,
+    Condition, Executed, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
 use crate::protocol::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, PENDING};
 use crate::protocol::versions::Value;
@@ -67,8 +67,7 @@ pub fn to_requests(
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
         let value = write.value.map(|value| Value::of(&key, &value));
         Ok(WriteRequest {
-            expires: ttl.map(Lifetime::For),
-            expires_at: None,
+            lifetime: ttl.map(Lifetime::For),
             value,
             update: None,
             may_restart: false,
@@ -102,7 +101,7 @@ pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> 
             Some(Condition::NoEntry) => Some(0),
             Some(Condition::Unchanged(_)) | None => None,
         },
-        ttl: request.ttl(),
+        ttl: request.lifetime.map(Lifetime::remaining),
     }
 }
 

@@ -7,6 +7,7 @@ use log::debug;
 use super::StoreHandler;
 use super::monitoring::node_stats;
 use crate::diststore::{self as wire, StoreSyncHandler};
+use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteReply, WriteRequest};
 use crate::protocol::types::{call_deadline, ttl_of};
@@ -41,7 +42,9 @@ impl StoreHandler {
             requests.iter_mut().zip(updates).zip(exact)
         {
             request.update = update;
-            request.expires_at = expires_at.filter(|time| *time > 0);
+            if let (Some(time @ 1..), Some(lifetime)) = (expires_at, request.lifetime) {
+                request.lifetime = Lifetime::exactly(time, lifetime.remaining());
+            }
             if if_no_entry == Some(true) && request.condition == Some(Condition::Version(0)) {
                 request.condition = Some(Condition::NoEntry);
             }

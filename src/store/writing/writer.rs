@@ -26,7 +26,7 @@ use crate::protocol::forwarder::WriteForwarder;
 use crate::protocol::limits::{MAX_VALUE, StoreLimits};
 use crate::protocol::placement::Key;
 use crate::protocol::request::{
-    Condition, Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
 use crate::protocol::types::{CALL_TIMEOUT, Mutation};
 use crate::protocol::versions::Value;
@@ -236,15 +236,10 @@ impl Writer {
                 continue;
             }
             let mut attempt = request.attempt(SentTo::Primary(primary.clone()));
-            // An exact expiry or condition travels in an update. An older primary gets the nearest thing that a
-            // plain write can say.
             if has_updates(slice::from_ref(&attempt))
                 && !routing.supports(primary, Feature::Updates)
             {
-                attempt.expires_at = None;
-                if attempt.condition == Some(Condition::NoEntry) {
-                    attempt.condition = Some(Condition::Version(0));
-                }
+                attempt.approximate();
             }
             let on_reply = self.on_reply((request, on_done));
             if primary.location == *self.view.node.location() {

@@ -184,10 +184,9 @@ impl Primary {
         sums: &[Sum],
     ) -> Option<Value> {
         // The time to live becomes an absolute cluster time here, so all replicas store the same expiry.
-        let expires_at = request.ttl().map(|ttl| {
-            let after_ttl = self.view.node.time().saturating_add(ttl);
-            request.expires_at.unwrap_or(after_ttl)
-        });
+        let expires_at = request
+            .lifetime
+            .map(|lifetime| lifetime.end(self.view.node.time()));
         let Some(update) = request.update else {
             return request.value.clone().map(|value| value.until(expires_at));
         };
