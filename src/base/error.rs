@@ -10,9 +10,6 @@ use crate::base::plural::counted;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::diststore::Refused;
 
-/// The prefix of every TLS failure message. [`Error::of_call`] recognizes TLS failures by this prefix.
-pub(crate) const TLS_MARK: &str = "TLS";
-
 /// The reason why a call failed, or why a node could not start or continue.
 ///
 /// A write that returns an error may still have taken effect. Check
@@ -127,10 +124,6 @@ impl Error {
         match &error {
             thrift::Error::Transport(e) if e.kind == TransportErrorKind::TimedOut => {
                 Error::Timeout(location, error)
-            }
-            // If the peer rejects our certificate, its alert arrives in place of the first reply.
-            thrift::Error::Transport(e) if e.message.starts_with(TLS_MARK) => {
-                Error::Tls(location, error)
             }
             thrift::Error::Transport(_) | thrift::Error::Protocol(_) => {
                 Error::ConnectionLost(location, error)

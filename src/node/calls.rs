@@ -64,7 +64,7 @@ impl Node {
         };
         let stream = self.dialer().open(timeouts, peer)?;
         let (input, output) = client_protocols(stream.clone(), timeout);
-        let reply = body(&mut Peer::new(input, output)).map_err(|e| Error::of_call(peer, e))?;
+        let reply = body(&mut Peer::new(input, output)).map_err(|e| stream.call_error(peer, e))?;
         Ok((reply, stream))
     }
 

@@ -157,8 +157,9 @@ impl Dialer {
         location: &Location,
         body: impl FnOnce(&mut C) -> thrift::Result<T>,
     ) -> Result<T, Error> {
-        let mut client = self.connect(timeouts, client, location)?;
-        body(&mut client).map_err(|e| Error::of_call(location, e))
+        let stream = self.open(timeouts, location)?;
+        let (input, output) = client_protocols(stream.clone(), timeouts.reply);
+        body(&mut client(input, output)).map_err(|e| stream.call_error(location, e))
     }
 
     /// Opens a connection and returns a client that can make several calls on it. Blocks for at most
@@ -203,7 +204,7 @@ impl Dialer {
         let stream = self.open(timeouts, &via)?;
         let (input, output) = client_protocols(stream.clone(), timeouts.reply);
         let is_open = LocatorSyncClient::new(input, output).tunnel(location.into());
-        if is_open.map_err(|e| Error::of_call(&via, e))? {
+        if is_open.map_err(|e| stream.call_error(&via, e))? {
             return Ok(stream);
         }
         let failure = format!("the direct link is cut, and {via} could not open a tunnel to it");

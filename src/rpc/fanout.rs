@@ -142,7 +142,7 @@ fn poll_ready<C>(in_flight: &[InFlight<C>]) -> Vec<(usize, bool)> {
     let deadlines = in_flight.iter().map(|(_, _, deadline)| *deadline);
     let first = deadlines.min().unwrap_or_else(Instant::now);
     loop {
-        let streams = in_flight.iter().map(|(_, call, _)| &*call.stream);
+        let streams = in_flight.iter().map(|(_, call, _)| &*call.stream.tcp);
         let polled = wait_readable(streams, first.saturating_duration_since(Instant::now()));
         if matches!(&polled, Err(e) if e.kind() == ErrorKind::Interrupted) {
             continue;

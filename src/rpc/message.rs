@@ -241,7 +241,10 @@ impl Read for MessageReader {
         let read = self.read_with_limits(buffer);
         match &read {
             Ok(0) if !buffer.is_empty() => self.failure = Some(io::ErrorKind::UnexpectedEof),
-            Err(e) => self.failure = Some(e.kind()),
+            Err(e) => {
+                self.failure = Some(e.kind());
+                self.reader.get_ref().record_failure(e);
+            }
             Ok(_) => (),
         }
         read.and_then(|read| self.count(read).map(|()| read))

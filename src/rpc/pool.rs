@@ -15,6 +15,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::message::{Input, Output, client_protocols};
+use crate::rpc::stream::Stream;
 use crate::sys::{Instant, Mutex, TcpStream, process, reset_on_close};
 
 /// A pool of connections with clients of type `C`. It can hold several connections to each location.
@@ -45,7 +46,7 @@ pub(super) struct PooledConnection<C> {
     location: Location,
     pub client: C,
     /// The stream on which replies arrive.
-    pub stream: Arc<TcpStream>,
+    pub stream: Stream,
     /// It was kept from an earlier call, so its peer may have closed it.
     is_reused: bool,
     idle_since: Instant,
@@ -116,14 +117,14 @@ impl<C> Pool<C> {
             return false;
         };
         let mut streams = busy.iter().map(|(stream, _)| stream);
-        let is_same = |stream: &Arc<TcpStream>| Arc::ptr_eq(stream, &connection.stream);
+        let is_same = |stream: &Arc<TcpStream>| Arc::ptr_eq(stream, &connection.stream.tcp);
         let Some(used) = streams.position(is_same) else {
             return false;
         };
         busy.swap_remove(used);
         if !is_reusable {
             // The kernel must not go on sending a request whose caller has given up.
-            reset_on_close(&connection.stream);
+            reset_on_close(&connection.stream.tcp);
         } else if idle.len() < Self::MAX_IDLE {
             idle.push(PooledConnection {
                 is_reused: true,
@@ -148,7 +149,7 @@ impl<C> Pool<C> {
         error: thrift::Error,
     ) -> Result<PooledConnection<C>, Error> {
         let (location, is_reused) = (connection.location.clone(), connection.is_reused);
-        let error = Error::of_call(&location, error);
+        let error = connection.stream.call_error(&location, error);
         let was_open = self.checkin(connection, error.is_refused());
         if was_open && is_reused && matches!(error, Error::ConnectionLost(..)) {
             self.close_idle(&location);
@@ -199,7 +200,7 @@ impl<C> Pool<C> {
             connections.idle.clear();
             return None;
         }
-        connections.busy.push((newest.stream.clone(), now));
+        connections.busy.push((newest.stream.tcp.clone(), now));
         Some(newest)
     }
 
@@ -220,9 +221,8 @@ impl<C> Pool<C> {
             }
             _ => (),
         }
-        let connection = opened?;
-        let stream = connection.tcp.clone();
-        let (input, output) = client_protocols(connection, self.timeouts.reply);
+        let stream = opened?;
+        let (input, output) = client_protocols(stream.clone(), self.timeouts.reply);
         Ok(PooledConnection {
             location: location.clone(),
             client: (self.client)(input, output),

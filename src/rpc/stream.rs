@@ -3,9 +3,13 @@
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::rpc::timed::{TimeLimit, Timed, name_timeout};
+use crate::rpc::tls::errors::TlsFailure;
 use crate::rpc::tls::stream::TlsStream;
 use crate::rpc::watch::Watch;
 use crate::sys::{TcpStream, send_now};
@@ -21,6 +25,9 @@ pub(crate) struct Stream {
     pub watch: Option<Arc<Watch>>,
     /// What the timeout of each message measures.
     pub limit: TimeLimit,
+    /// True once a read has failed because of TLS. The stream must remember that, because the Thrift crate keeps
+    /// only the text of the error.
+    has_tls_failed: Arc<AtomicBool>,
 }
 
 impl Stream {
@@ -31,7 +38,27 @@ impl Stream {
             tls,
             watch: None,
             limit: TimeLimit::Stall,
+            has_tls_failed: Arc::default(),
         }
+    }
+
+    /// Records why a read has failed, for [`call_error`](Stream::call_error).
+    pub(super) fn record_failure(&self, error: &io::Error) {
+        if error
+            .get_ref()
+            .is_some_and(|cause| cause.is::<TlsFailure>())
+        {
+            self.has_tls_failed.store(true, Relaxed);
+        }
+    }
+
+    /// Classifies the failure of a call that was made to `peer` on this stream.
+    pub(crate) fn call_error(&self, peer: &Location, error: thrift::Error) -> Error {
+        // If the peer rejects our certificate, its alert arrives in place of the first reply.
+        if self.has_tls_failed.load(Relaxed) {
+            return Error::Tls(peer.clone(), error);
+        }
+        Error::of_call(peer, error)
     }
 
     /// Returns how much longer than usual the reply to the last message may take.

@@ -9,7 +9,7 @@ use thrift::protocol::{
 use thrift::server::handle_process_result;
 use thrift::{ApplicationError, ApplicationErrorKind};
 
-use crate::rpc::tls::errors::UNEXPECTED as UNEXPECTED_TLS;
+use crate::rpc::tls::errors::{TlsFailure, UNEXPECTED as UNEXPECTED_TLS};
 
 /// The longest method name, in bytes. A longer one shows that the peer speaks another protocol.
 pub const MAX_METHOD_NAME: usize = 128;
@@ -33,9 +33,15 @@ const JSON: &str = "expected Thrift's binary protocol, but got the JSON protocol
 /// [`io::ErrorKind::InvalidData`]. It names the other protocol if that is a known one.
 pub fn check(bytes: &[u8]) -> io::Result<()> {
     match name(bytes) {
+        Some(other) if is_tls(bytes) => Err(TlsFailure(other.into()).into()),
         Some(other) => Err(io::Error::new(io::ErrorKind::InvalidData, other)),
         None => Ok(()),
     }
+}
+
+/// Returns true if these bytes start a TLS alert or handshake.
+fn is_tls(bytes: &[u8]) -> bool {
+    matches!(bytes, [0x15 | 0x16, 0x03, ..])
 }
 
 /// Returns the error message for the protocol that these bytes start. Returns `None` for Thrift's
@@ -45,7 +51,7 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
     let number = u32::from_be_bytes(*head);
     let rest = &bytes[4..];
     match head {
-        [0x15 | 0x16, 0x03, ..] => Some(UNEXPECTED_TLS),
+        _ if is_tls(bytes) => Some(UNEXPECTED_TLS),
         b"GET " | b"POST" | b"HEAD" | b"PUT " | b"OPTI" => Some(HTTP),
         [b'*', b'1'..=b'9', b'\r', b'\n'] => Some(REDIS),
         [0x82, ..] => Some(COMPACT_BUFFERED),

@@ -1,13 +1,19 @@
 //! Turns TLS failures into error messages that say what to do.
-//!
-//! The Thrift crate keeps only the text of a failed read. Each message therefore starts with
-//! [`TLS_MARK`], by which [`Error`](crate::base::error::Error) recognizes a TLS failure.
 
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-use crate::base::error::TLS_MARK;
+/// The cause of an I/O error that TLS has raised.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct TlsFailure(pub String);
+
+impl From<TlsFailure> for io::Error {
+    fn from(failure: TlsFailure) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, failure)
+    }
+}
 
 /// The error message for a process without TLS that receives TLS data.
 pub(crate) const UNEXPECTED: &str = "TLS is enabled on only one side of this connection: give --tls-cert, --tls-key and \
@@ -30,7 +36,7 @@ pub(crate) fn describe(error: io::Error) -> io::Error {
         }
         other => other.to_string(),
     };
-    io::Error::new(io::ErrorKind::InvalidData, format!("{TLS_MARK}: {message}"))
+    TlsFailure(format!("TLS: {message}")).into()
 }
 
 /// Describes what is wrong with a certificate, as a phrase that can follow "the certificate".
