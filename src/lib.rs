@@ -47,26 +47,43 @@
 //!
 //! Without a TLS [identity](rpc::tls::identity), anyone who can connect to a node can call almost every method.
 //! With TLS, a caller needs a certificate from the cluster's certificate authority.
+//!
+//! # Layers
+//!
+//! This table of the directories in `src` is for contributors. A layer may use only the layers in the rows below
+//! its own, and `tests/programs/layers.rs` reads the table to check that.
+//!
+//! | layer | what it does |
+//! |---|---|
+//! | `programs` | Implements the commands, which the files in `bin` call. |
+//! | `redis` | Serves the Redis port of a store node. |
+//! | `store`, `client` | Hold and replicate keys, and call a store. Neither uses the other. |
+//! | `service` | Serves a Thrift handler and the HTTP port on a node. |
+//! | `status` | Collects and formats the state of a whole cluster. |
+//! | `protocol`, `node` | Define what a store and its clients share, and run one member of a cluster. |
+//! | `membership`, `rpc` | Decide who the members are, and carry Thrift calls over TCP and TLS. |
+//! | `hashing`, `base` | Decide which node owns a key, and define addresses, errors and small helpers. |
+//! | `sys`, `diststore`, `locator` | Wrap the operating system for the simulator, and hold the stubs from `gen`. |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod base;
 pub mod client;
-mod hashing;
-#[doc(hidden)]
-pub mod protocol;
-mod service;
 // Only documentation: after a change of a page nothing is compiled again.
 #[cfg(any(doc, doctest))]
 pub mod guide;
+mod hashing;
 pub mod membership;
 pub mod node;
 #[doc(hidden)]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Never simulated.
 pub mod programs;
 #[doc(hidden)]
+pub mod protocol;
+#[doc(hidden)]
 pub mod redis;
 pub mod rpc;
+mod service;
 pub mod status;
 pub mod store;
 #[doc(hidden)]

@@ -23,26 +23,23 @@
 //! | part | what it does |
 //! |---|---|
 //! | `released_paths` | Keeps the released paths of renamed modules and types working. |
-//! | `handler` | Decodes Thrift calls, and reports this node's metrics and health. |
+//! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
 //! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
-//! | `reading`, `moving`, `restart` | Serve reads and listings, transfer keys between nodes, and restart from disk. |
-//! | `identity` | Refuses a second process of one node, and a copied data directory that would join by accident. |
-//! | `writing` | Forwards a write to its primary, assigns its version there, and deletes expired values. |
+//! | `client_reads`, `rebalance_driver`, `restart` | Answer reads and listings, move keys, and restart from disk. |
+//! | `directory_claim` | Refuses a second process of one node, and a copied directory that would join by accident. |
+//! | `writing` | Sends a write to its primary, assigns its version there, and deletes expired values. |
 //! | `replication` | Sends a write to all replicas, and completes it if its primary dies. |
 //! | `dedup` | Recognizes a retried write, so that it is not executed twice. |
-//! | `lookup` | Finds the latest committed entry of a key, on this node or on another replica. |
+//! | `replica_reads` | Finds the latest committed entry of a key, on this node or on another replica. |
 //! | `partitions`, `legacy` | Refuse unsafe calls during a network partition, and keep legacy nodes up to date. |
 //! | `cluster` | Holds the routing snapshot and the connections to other nodes. |
 //! | `storage` | Holds this node's entries, and checks whether there is room for more. |
-//! | `consensus`, `durable`, `status` | Agree on the members, manage the data directory, and collect status reports. |
-//! | `wire` | Converts between the store's types and the Thrift types. |
+//! | `consensus`, `durable` | Agree on the members, and manage the data directory. |
+//! | `peer_wire` | Encodes and decodes the messages that only nodes exchange. |
 //! | `rebalance` | Decides the steps from one placement to the next, without making calls or starting threads. |
-//! | `table`, `request` | Define the in-memory table, and a write request with its result. |
-//! | `updates`, `features` | Define the writes that derive from a key's entry, and what older nodes lack. |
-//! | `types` | Defines timeouts and type aliases. |
-//! | `placement`, `versions`, `limits` | Define the replicas of a key, entries with their versions, and size limits. |
+//! | `table`, `replicated_write` | Define the in-memory table, and a write on its way to the replicas. |
 
 pub(crate) mod access;
 mod client_reads;
@@ -94,9 +91,9 @@ pub use {
 
 /// Serves a store over Thrift.
 pub mod handler {
-    pub use super::thrift_port::StoreHandler;
     #[doc(inline)]
     pub use crate::protocol::SERVICE;
+    pub use crate::store::thrift_port::StoreHandler;
 }
 
 #[doc(hidden)]

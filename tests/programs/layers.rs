@@ -1,64 +1,161 @@
-//! Does each part of the store use only those below it, as the table in `src/store/mod.rs` says? And do the
-//! files with the methods of one type call each other one way?
+//! Tests that imports only go down the tables in `src/lib.rs` and `src/store/mod.rs`, and that no two files
+//! depend on each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The row of each part, from the top.
-fn rows() -> BTreeMap<&'static str, usize> {
-    let lines = include_str!("../../src/store/mod.rs").lines();
-    let cells = lines.filter_map(|line| line.strip_prefix("//! | `")?.split_once("` |"));
-    let parts = |(row, (cell, _)): (usize, (&'static str, _))| {
-        cell.split("`, `").map(move |part| (part, row))
-    };
-    cells.enumerate().flat_map(parts).collect()
-}
+/// For each module, the paths that its code names. All paths start at the top of the crate, as in `store/table`.
+type Imports = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
 fn files(path: PathBuf) -> Vec<PathBuf> {
     match fs::read_dir(&path) {
-        Ok(folder) => folder.flat_map(|it| files(it.unwrap().path())).collect(),
+        Ok(directory) => directory.flat_map(|it| files(it.unwrap().path())).collect(),
         Err(_) => vec![path],
     }
 }
 
-/// The parts that this code of a file in `src/store` names and may not use.
-fn forbidden(file: &str, code: &str) -> Vec<String> {
-    let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
-    let (rows, own) = (rows(), module.split('/').next().unwrap());
-    let code = code.replace(
-        &"super::".repeat(module.split('/').count()),
-        "crate::store::",
-    );
+/// Returns the paths into this crate that the `code` of `module` names, apart from those in comments and tests.
+fn paths_in(module: &Path, code: &str) -> BTreeSet<PathBuf> {
     let lines = code.lines().take_while(|line| *line != "mod tests {");
-    let lines = lines.filter(|line| !line.trim().starts_with("//"));
-    let paths = lines.flat_map(|line| line.split("crate::store::").skip(1));
-    let used = paths.filter_map(|path| path.split([':', ';', ' ']).next());
-    used.filter(|part| *part != own && rows.get(part) <= Some(&rows[own]))
-        .map(|part| format!("{file} uses {part}"))
+    let lines = lines.filter(|line| !line.trim().starts_with("//") && !line.contains("pub(in "));
+    // A brace stays in the path, so that `crate::{a, b}` names no known layer and is reported.
+    let words =
+        lines.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !"_:{".contains(c)));
+    let resolve = |word: &str| {
+        let mut path = module.to_owned();
+        for name in word.split("::") {
+            match name {
+                "crate" => path.clear(),
+                "super" => _ = path.pop(),
+                _ => path.push(name),
+            }
+        }
+        path
+    };
+    words
+        .filter(|word| word.starts_with("crate::") || word.starts_with("super::"))
+        .map(resolve)
         .collect()
+}
+
+fn imports_of_the_library() -> Imports {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut imports = Imports::new();
+    for path in files(root.clone()) {
+        let file = path.strip_prefix(&root).unwrap().to_str().unwrap();
+        let Some(module) = file.strip_suffix(".rs") else {
+            continue;
+        };
+        let module = Path::new(module.trim_end_matches("/mod"));
+        let is_layer = !["lib", "bin", "gen", "guide"]
+            .iter()
+            .any(|name| module.starts_with(name));
+        if is_layer && !module.ends_with("tests") {
+            imports.insert(
+                module.into(),
+                paths_in(module, &fs::read_to_string(&path).unwrap()),
+            );
+        }
+    }
+    imports
+}
+
+/// Returns the imports between the children of `parent` that do not go down the table in `comment`.
+fn forbidden(imports: &Imports, parent: &str, comment: &str) -> Vec<String> {
+    let cells = comment
+        .lines()
+        .filter_map(|line| line.strip_prefix("//! | `")?.split_once("` |"));
+    let rows: Vec<Vec<&str>> = cells
+        .map(|(cell, _)| cell.split("`, `").collect())
+        .collect();
+    let row_of = |layer: &str| rows.iter().position(|row| row.contains(&layer));
+    let layer_of = |path: &Path| {
+        Some(
+            path.strip_prefix(parent)
+                .ok()?
+                .iter()
+                .next()?
+                .to_str()?
+                .to_owned(),
+        )
+    };
+    let mut found = Vec::new();
+    for (module, paths) in imports {
+        let Some(own) = layer_of(module) else {
+            continue;
+        };
+        assert!(row_of(&own).is_some(), "{own} is not in the table");
+        for used in paths.iter().filter_map(|path| layer_of(path)) {
+            if used != own && row_of(&used) <= row_of(&own) {
+                found.push(format!("{} uses {used}", module.display()));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the pairs of modules in one directory that import each other.
+fn mutual(imports: &Imports) -> Vec<String> {
+    let uses = |user: &Path, used: &Path| imports[user].iter().any(|path| path.starts_with(used));
+    let mut found = Vec::new();
+    for one in imports.keys() {
+        for other in imports.keys() {
+            if one < other && one.parent() == other.parent() && uses(one, other) && uses(other, one)
+            {
+                found.push(format!("{} and {}", one.display(), other.display()));
+            }
+        }
+    }
+    found
+}
+
+const LAYERS: &str = include_str!("../../src/lib.rs");
+const STORE_PARTS: &str = include_str!("../../src/store/mod.rs");
+
+#[test]
+fn no_layer_uses_one_above_or_beside_it() {
+    assert_eq!(forbidden(&imports_of_the_library(), "", LAYERS), [""; 0]);
 }
 
 #[test]
 fn no_part_of_the_store_uses_one_above_or_beside_it() {
-    let store = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/store");
-    let mut found = Vec::new();
-    for path in files(store.clone()) {
-        let file = path.strip_prefix(&store).unwrap().to_str().unwrap();
-        if file.ends_with(".rs") && file != "mod.rs" && !file.ends_with("tests.rs") {
-            found.extend(forbidden(file, &fs::read_to_string(&path).unwrap()));
-        }
-    }
-    assert!(found.is_empty(), "{found:#?}");
+    assert_eq!(
+        forbidden(&imports_of_the_library(), "store", STORE_PARTS),
+        [""; 0]
+    );
 }
 
 #[test]
-fn a_use_that_goes_up_is_found() {
-    let code = "use super::store::Store;\nuse crate::store::table::Table;";
+fn no_two_files_import_each_other() {
+    assert_eq!(mutual(&imports_of_the_library()), [""; 0]);
+}
+
+#[test]
+fn wrong_imports_are_found() {
+    let modules = [
+        (
+            "client/ring",
+            "use super::scan::Scan; use crate::store::Key;",
+        ),
+        (
+            "client/scan",
+            "use super::ring::RingClient; use crate::rpc::pool;",
+        ),
+        (
+            "store/dedup",
+            "use super::store::Store; use super::table::Table;",
+        ),
+    ];
+    let imports = modules
+        .map(|(module, code)| (module.into(), paths_in(module.as_ref(), code)))
+        .into();
+    assert_eq!(forbidden(&imports, "", LAYERS), ["client/ring uses store"]);
     assert_eq!(
-        forbidden("lookup/mod.rs", code),
-        ["lookup/mod.rs uses store"]
+        forbidden(&imports, "store", STORE_PARTS),
+        ["store/dedup uses store"]
     );
+    assert_eq!(mutual(&imports), ["client/ring and client/scan"]);
 }
 
 /// The files that call each other in a circle by `self`, and those that call them. Each has methods of one type.

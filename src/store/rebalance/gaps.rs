@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::progress::Phase;
+use super::progress::{Gap, Phase};
 use super::state::Rebalance;
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, Placement, ProcessId};
@@ -18,19 +18,6 @@ use crate::protocol::versions::{Entry, written_at};
 
 /// The minimum time between losing a member and declaring it down, in milliseconds.
 const DETECTION_MS: i64 = 100;
-
-/// The members that a read placement has lost before their keys were copied.
-#[derive(Debug, Clone)]
-pub struct Gap {
-    /// The placement by which the cluster read when it lost the members.
-    pub placement: Arc<Placement>,
-    /// The lost members whose keys have not returned.
-    pub lost: BTreeSet<ProcessId>,
-    /// The cluster time at which the first loss was noticed.
-    pub noticed_at: i64,
-    /// The lost members that may still bring their keys back. Empty if every key has another replica.
-    pub awaited: BTreeSet<ProcessId>,
-}
 
 impl Gap {
     /// Returns true if an awaited member may hold the real entry of `key`, for which a lookup has found `entry`.

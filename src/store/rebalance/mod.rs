@@ -94,8 +94,7 @@ mod tests;
 mod ticket;
 mod transfer;
 
-pub use gaps::Gap;
-pub use progress::{Phase, PlacementHistory, RebalanceStatus};
+pub use progress::{Gap, Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
 pub use saved::{LostKeys, Reload, Restored, Saved, Used};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};

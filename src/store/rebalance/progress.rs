@@ -1,8 +1,8 @@
 //! The messages in which nodes report the progress of their rebalance to each other.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::gaps::Gap;
 use super::saved::{Restored, Saved};
 use crate::protocol::placement::{Placement, ProcessId};
 
@@ -86,4 +86,17 @@ pub struct PlacementHistory {
     pub gaps: Vec<Gap>,
     /// When this node received the history, in milliseconds since 1970. It is 0 in a node's own history.
     pub heard_at: i64,
+}
+
+/// The members that a read placement has lost before their keys were copied. See the module `gaps`.
+#[derive(Debug, Clone)]
+pub struct Gap {
+    /// The placement by which the cluster read when it lost the members.
+    pub placement: Arc<Placement>,
+    /// The lost members whose keys have not returned.
+    pub lost: BTreeSet<ProcessId>,
+    /// The cluster time at which the first loss was noticed.
+    pub noticed_at: i64,
+    /// The lost members that may still bring their keys back. Empty if every key has another replica.
+    pub awaited: BTreeSet<ProcessId>,
 }

@@ -34,7 +34,7 @@
 
 use std::sync::Arc;
 
-use super::gaps::Gap;
+use super::progress::Gap;
 use super::saved::{DiskState, LostKeys, Reload, Reserve, Restored, Saved, Used};
 use super::state::Rebalance;
 use crate::protocol::placement::{Placement, ProcessId};

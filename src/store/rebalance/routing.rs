@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, fence};
 
 use super::Phase;
-use super::gaps::Gap;
+use super::progress::Gap;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;
