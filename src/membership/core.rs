@@ -131,6 +131,8 @@ pub struct Membership {
     keeps_out_of_reach: bool,
     /// The members that the service has reported as unreachable. They get shorter suspect timeouts.
     urgent: BTreeSet<Location>,
+    /// The members that have left, and that neither this node nor its helpers reached at the last attempt.
+    unreachable_leavers: BTreeSet<Location>,
     /// The probes that are queued outside the regular schedule, with their due times.
     probe_queue: Timers,
     /// Locations known from `join`, `add` or `get_all` only, with the number of failed calls.
@@ -212,6 +214,7 @@ impl Membership {
             declared_gone: BTreeMap::new(),
             keeps_out_of_reach: false,
             urgent: BTreeSet::new(),
+            unreachable_leavers: BTreeSet::new(),
             probe_queue: Timers::default(),
             candidates: BTreeMap::new(),
             listed_by: BTreeSet::new(),

@@ -276,6 +276,11 @@ impl Node {
         self.read(Membership::is_overloaded)
     }
 
+    /// Returns true if the member has left, and neither this node nor the helpers that it asked could reach it.
+    pub(crate) fn is_unreachable_leaver(&self, location: &Location) -> bool {
+        self.read(|membership| membership.is_unreachable_leaver(location))
+    }
+
     /// Returns the cluster time at which this node last learned that the others had declared it down
     /// while it was running, or 0 if that has never happened.
     pub(crate) fn cut_off_at(&self) -> i64 {

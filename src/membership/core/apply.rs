@@ -60,6 +60,7 @@ impl Membership {
         let (location, now) = (&member.location, self.now.monotonic);
         self.out_of_reach.remove(location);
         self.timers.cancel(location);
+        self.unreachable_leavers.remove(location);
         let suspect_since = self.suspect_since.remove(location);
         let is_new_generation = before.is_some_and(|before| before.generation != member.generation);
         // This node's own fault outlives a change of its generation, for example after a long pause.
@@ -224,6 +225,7 @@ impl Membership {
         self.urgent.remove(peer);
         self.accepting.remove(peer);
         self.doubted_links.remove(peer);
+        self.unreachable_leavers.remove(peer);
         if self.cut_links.remove(peer).is_some() {
             self.push_event(peer, EventKind::LinkRestored);
         }

@@ -108,6 +108,7 @@ impl Membership {
             let (called_at, started_at) = (probe.called_at, probe.started_at);
             self.indirect_probes.remove(target);
             self.urgent.remove(target);
+            self.unreachable_leavers.remove(target);
             if !self.has_contact_since(target, called_at) {
                 self.doubt_link(target, helper, started_at);
             }
@@ -220,7 +221,9 @@ impl Membership {
         };
         if member.status == Status::Left {
             // The leaving process has probably exited, so stop probing it.
-            return self.end_cut_link(target);
+            self.end_cut_link(target);
+            self.unreachable_leavers.insert(target.clone());
+            return;
         }
         let has_refuted = member.incarnation != probe.incarnation;
         if has_refuted || self.has_contact_since(target, probe.called_at) || !self.may_suspect() {

@@ -126,7 +126,7 @@ impl Membership {
     /// tick. If both the direct and the indirect probe fail, the member gets the urgent
     /// suspect timeouts of [`config`]. The result is visible in
     /// [`status_of`](Membership::status_of) and in the events. A member that has left is probed only to
-    /// find a route around a cut link.
+    /// find a route around a cut link, or to learn that there is none.
     pub fn report_unreachable(&mut self, now: Now, location: &Location, failure: Failure) {
         self.advance_to(now);
         if *location != self.me && self.may_be_called(location) {

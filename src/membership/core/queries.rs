@@ -55,6 +55,11 @@ impl Membership {
         self.ring.contains(location) || self.status_of(location) == Some(Status::Left)
     }
 
+    /// Returns true if the member has left, and neither this node nor the helpers that it asked could reach it.
+    pub(crate) fn is_unreachable_leaver(&self, location: &Location) -> bool {
+        self.unreachable_leavers.contains(location)
+    }
+
     /// Returns the sum of the digests of all live records. Nodes with equal digests know the same live
     /// members.
     pub fn digest(&self) -> u64 {

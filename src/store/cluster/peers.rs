@@ -116,10 +116,11 @@ impl Peers {
             *last = now;
             now - *first >= LEAVER_SILENCE
         };
-        // The failure detector does not watch leaving nodes, so without this check a rebalance could wait
-        // for one forever. A leaving node has announced its exit, so a refused connection is proof enough.
-        // So is a silence that lasts longer than a node keeps serving without contact.
-        if (is_refused || is_silent_too_long) && self.view.rebalance().mark_gone(peer) {
+        // The failure detector never declares a leaving node down, so without this check a rebalance could wait
+        // for it forever. A refusal alone may come from a firewall. This node would then write without the leaving
+        // node while other members still read from it, so the helpers must have failed to reach it too.
+        let has_exited = is_refused && self.view.node.is_unreachable_leaver(&peer.location);
+        if (has_exited || is_silent_too_long) && self.view.rebalance().mark_gone(peer) {
             self.close_connections(&peer.location);
         }
     }

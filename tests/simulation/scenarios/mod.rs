@@ -19,6 +19,7 @@ mod gaps;
 mod half_alive;
 mod identity;
 mod leases;
+mod leavers;
 mod limits;
 mod locks;
 mod mixed;

@@ -1,0 +1,64 @@
+//! Tests that the members go on without a leaving node once its process has exited, and no sooner.
+
+use crate::kernel::Link::{Drops, Rejects};
+use crate::kernel::{eventually, ms, now, sleep};
+use crate::run::simulate_seeds;
+use crate::scene::{NO_PULLS, Scene, next_call};
+
+const MODES: [&str; 2] = ["continue", "stop"];
+
+#[test]
+fn a_leaving_node_hands_over_its_only_replica_although_its_successor_cannot_call_it() {
+    simulate_seeds(8, |seed| {
+        let mode = MODES[seed as usize % 2];
+        let link = [Rejects, Drops][seed as usize / 2 % 2];
+        let (scene, [leaver, next, _, _]) = Scene::of(&format!("--replicas 1 --on-split {mode}"));
+        scene.spoil(&[leaver], &[next], link);
+        scene.spoil(&[next], &[leaver], link);
+        scene.interrupt(leaver);
+        assert!(eventually(ms(10_000), || scene.end(leaver).is_some()));
+        assert!(matches!(scene.read(next), Some(Some(_))), "the key is lost");
+        assert_eq!(scene.end(leaver), Some(0));
+        scene.finish();
+    });
+}
+
+#[test]
+fn no_member_reads_from_a_leaving_node_that_another_member_has_given_up() {
+    simulate_seeds(8, |seed| {
+        let mode = MODES[seed as usize % 2];
+        let (scene, hosts @ [leaver, next, third, last]) = Scene::of(&format!("--on-split {mode}"));
+        // The handoff cannot end while the new replica gets no keys.
+        scene.spoil(&[last], &hosts, NO_PULLS);
+        scene.spoil(&[leaver], &[next], Rejects);
+        scene.spoil(&[next], &[leaver], Rejects);
+        scene.interrupt(leaver);
+        next_call("rebalance_status");
+        let until = now() + ms(2_000);
+        while now() < until {
+            assert!(scene.put(next));
+            for host in [last, leaver, third] {
+                scene.read(host);
+            }
+            sleep(ms(20));
+        }
+        scene.heal();
+        assert!(eventually(ms(60_000), || scene.end(leaver).is_some()));
+        scene.finish();
+    });
+}
+
+#[test]
+fn writes_soon_go_on_without_a_node_that_is_killed_while_it_leaves() {
+    simulate_seeds(4, |_| {
+        let (scene, hosts @ [leaver, next, _, last]) = Scene::of("");
+        scene.spoil(&[last], &hosts, NO_PULLS);
+        scene.interrupt(leaver);
+        next_call("pull");
+        let began = now();
+        scene.kill(leaver);
+        assert!(scene.put(next));
+        assert!(now() - began < ms(500), "{:?}", now() - began);
+        scene.finish();
+    });
+}
