@@ -1,6 +1,7 @@
 //! `Configuration`: the voting members of one epoch, and the rule for which sets of them form a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::protocol::placement::ProcessId;
 
@@ -43,7 +44,7 @@ pub struct ConfigurationId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExitStatus {
     /// The process has exited. The member may restart from its data directory and vote again.
-    Ended,
+    Exited,
     /// The process has exited and had no data directory, so its voter can never vote again.
     Lost,
     /// An operator has declared that the member will never return.
@@ -54,12 +55,12 @@ pub enum ExitStatus {
 pub type ExitStatuses = BTreeMap<ProcessId, ExitStatus>;
 
 /// The list of voting members. It is in force for one epoch, which lasts until they agree on the next list.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
     /// The id of this configuration.
-    pub stamp: ConfigurationId,
+    pub id: ConfigurationId,
     /// The voting members. The list is empty while consensus is not in use.
-    pub seats: Vec<VotingMember>,
+    pub members: Vec<VotingMember>,
     /// The members that were removed since the store last finished a rebalance, and that may return. They may
     /// hold the only replicas of some keys.
     pub absent: Vec<VotingMember>,
@@ -68,11 +69,23 @@ pub struct Configuration {
     pub tie_breaker: Option<VotingMember>,
 }
 
+// This text is part of a log line, which the simulator parses. It names the fields as the Thrift struct does.
+impl fmt::Debug for Configuration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Configuration")
+            .field("stamp", &self.id)
+            .field("seats", &self.members)
+            .field("absent", &self.absent)
+            .field("tie_breaker", &self.tie_breaker)
+            .finish()
+    }
+}
+
 impl VotingMember {
     /// Returns the status that this member gets when its process is known to have exited.
     pub(super) fn status_after_exit(&self) -> ExitStatus {
         if self.is_durable {
-            ExitStatus::Ended
+            ExitStatus::Exited
         } else {
             ExitStatus::Lost
         }
@@ -82,28 +95,28 @@ impl VotingMember {
 impl Configuration {
     /// Returns true if the configuration has no members. The store then takes its members from gossip.
     pub fn is_dormant(&self) -> bool {
-        self.seats.is_empty()
+        self.members.is_empty()
     }
 
     /// Returns the member that votes as `voter`, if there is one.
-    pub fn seat(&self, voter: Voter) -> Option<&VotingMember> {
-        self.seats.iter().find(|member| member.voter == voter)
+    pub fn member(&self, voter: Voter) -> Option<&VotingMember> {
+        self.members.iter().find(|member| member.voter == voter)
     }
 
     /// Returns true if `node` is a member. An earlier or later process at the same address does not count.
     pub fn contains(&self, node: &ProcessId) -> bool {
-        self.seats.iter().any(|member| member.node == *node)
+        self.members.iter().any(|member| member.node == *node)
     }
 
     /// Returns the nodes on which keys are placed, which are all members that are not leaving.
     pub fn placement(&self) -> BTreeSet<ProcessId> {
-        let staying = self.seats.iter().filter(|member| !member.is_leaving);
+        let staying = self.members.iter().filter(|member| !member.is_leaving);
         staying.map(|member| member.node.clone()).collect()
     }
 
     /// Returns the nodes that vote on the next configuration, which are the members and the tie-breaker.
     pub(super) fn voters(&self) -> impl Iterator<Item = &VotingMember> + Clone {
-        self.seats.iter().chain(&self.tie_breaker)
+        self.members.iter().chain(&self.tie_breaker)
     }
 
     /// Returns the voters, followed by the absent members (removed members that may return).

@@ -43,7 +43,7 @@ pub struct Core {
     /// The nodes that run a version without consensus.
     older_nodes: BTreeSet<Location>,
     /// While consensus is not in use, the nodes that held the keys when this node last served. Else empty.
-    served: BTreeSet<ProcessId>,
+    served_placement: BTreeSet<ProcessId>,
     /// The last time at which this node was in contact with a quorum.
     had_quorum_at: u64,
     /// The last time at which this node lacked contact with a quorum, or was not a member.
@@ -52,7 +52,7 @@ pub struct Core {
     refuses_at: Option<u64>,
     /// While a decision is due, the highest known ballot and when this node began waiting for it to finish.
     waiting: Option<(Ballot, u64)>,
-    has_said_goodbye: bool,
+    is_exiting: bool,
     /// True once this process has been in contact with a quorum of a configuration, or has served without one.
     is_confirmed: bool,
     /// How long a member must be silent before this node wants it removed.
@@ -78,7 +78,7 @@ impl Core {
                 is_leaving: false,
             },
             configuration: promises.configuration,
-            paxos: promises.synod,
+            paxos: promises.vote,
             exit_statuses: ExitStatuses::new(),
             leases: Leases::new(now),
             lease_until: 0,
@@ -86,12 +86,12 @@ impl Core {
             rest: Rest::new(now),
             view,
             older_nodes: BTreeSet::new(),
-            served: BTreeSet::new(),
+            served_placement: BTreeSet::new(),
             had_quorum_at: now,
             lacked_quorum_at: now,
             refuses_at: None,
             waiting: None,
-            has_said_goodbye: false,
+            is_exiting: false,
             is_confirmed: false,
             tolerated_silence: SILENCE_MS,
         }
@@ -132,12 +132,12 @@ impl Core {
             voter: self.me.voter,
             generation: self.me.node.generation,
             configuration: self.configuration.clone(),
-            synod: self.paxos.clone(),
+            vote: self.paxos.clone(),
         }
     }
 
     /// Returns the configuration and lease that the store acts on, or `None` while consensus is not in use.
-    pub fn standing(&self, now: u64) -> Option<LeaseStatus> {
+    pub fn lease_status(&self, now: u64) -> Option<LeaseStatus> {
         if self.configuration.is_dormant() {
             return None;
         }
@@ -156,7 +156,7 @@ impl Core {
         };
         let mut key_holders = self
             .configuration
-            .seats
+            .members
             .iter()
             .chain(&self.configuration.absent);
         Some(LeaseStatus {
@@ -173,16 +173,16 @@ impl Core {
     fn is_steady(&self, now: u64) -> bool {
         // A member that has returned is still removed if a vote on its removal has begun, so contact with
         // all members is not enough.
-        let is_content =
-            |report: &Report| report.synod.accepted.is_none() && report.unheard.is_empty();
+        let wants_no_change =
+            |report: &Report| report.vote.accepted.is_none() && report.silent_members.is_empty();
         let is_steady = |member: &VotingMember| {
             if member.voter == self.me.voter {
                 return *member == self.me;
             }
             self.reaches(now, member, CONTACT_MS)
-                && self.current_report_of(member).is_some_and(is_content)
+                && self.current_report_of(member).is_some_and(wants_no_change)
         };
-        !self.is_deciding() && self.configuration.seats.iter().all(is_steady)
+        !self.is_deciding() && self.configuration.members.iter().all(is_steady)
     }
 
     /// Returns true if this node wants a next configuration, or has accepted one.
@@ -193,9 +193,9 @@ impl Core {
     /// Returns the latest report of `member`, if it shows that the member is running in the current epoch.
     fn current_report_of(&self, member: &VotingMember) -> Option<&Report> {
         self.peers.report_of(member.voter).filter(|report| {
-            report.stamp == self.configuration.stamp
+            report.configuration_id == self.configuration.id
                 && report.sender.node == member.node
-                && !report.is_goodbye
+                && !report.is_exiting
         })
     }
 
@@ -205,14 +205,14 @@ impl Core {
         Report {
             sender: self.me.clone(),
             gossip_generation: self.view.generation,
-            is_goodbye: self.has_said_goodbye,
-            stamp: self.configuration.stamp,
+            is_exiting: self.is_exiting,
+            configuration_id: self.configuration.id,
             configuration: None,
-            synod: self.paxos.clone(),
+            vote: self.paxos.clone(),
             vote_counts: self.vote_counts(now),
-            unheard: self.unheard(now),
-            fates: self.exit_statuses.clone(),
-            served: self.served.clone(),
+            silent_members: self.silent_members(now),
+            exit_statuses: self.exit_statuses.clone(),
+            served_placement: self.served_placement.clone(),
             grants: false,
             is_resting: self.rest.is_resting,
             relayed: None,
@@ -223,7 +223,7 @@ impl Core {
     }
 
     /// Returns the members that this node wants to have removed because they are silent.
-    fn unheard(&self, now: u64) -> Vec<Voter> {
+    fn silent_members(&self, now: u64) -> Vec<Voter> {
         // A node that was itself cut off or paused has heard from nobody, and would accuse healthy members.
         // So it lists silent members only after it has been in contact with a quorum for `SILENCE_MS`.
         let can_judge =
@@ -231,7 +231,7 @@ impl Core {
         if !can_judge {
             return Vec::new();
         }
-        let members = self.configuration.seats.iter();
+        let members = self.configuration.members.iter();
         let silent = members.filter(|member| !self.reaches(now, member, self.tolerated_silence));
         let tie_breaker = self.configuration.tie_breaker.as_ref();
         let lost = tie_breaker.filter(|it| !self.reaches(now, it, TIE_BREAKER_SILENCE_MS));
@@ -264,13 +264,13 @@ impl Core {
         if next.is_dormant() {
             return true;
         }
-        self.configuration.seats.iter().all(|member| {
+        self.configuration.members.iter().all(|member| {
             // A voter that stays needs no wait. If its generation changes, the old one has stopped serving.
-            let stays = next.seat(member.voter).is_some();
+            let stays = next.member(member.voter).is_some();
             // `Declared` is left out on purpose: the operator may be wrong, and the member may be running.
             let has_exited = matches!(
                 self.exit_statuses.get(&member.node),
-                Some(ExitStatus::Ended | ExitStatus::Lost)
+                Some(ExitStatus::Exited | ExitStatus::Lost)
             );
             // A node that goes out of service gives up its lease, and the generation to which the lease belonged.
             let has_withdrawn = self.peers.report_of(member.voter).is_some_and(|report| {
@@ -278,7 +278,10 @@ impl Core {
             });
             // Any other member may be serving on our grant. If the vote counted before that grant expires,
             // the member could answer reads with values that the new configuration has overwritten.
-            stays || has_exited || has_withdrawn || !self.leases.is_bound_to(now, member.voter)
+            stays
+                || has_exited
+                || has_withdrawn
+                || !self.leases.has_unexpired_grant_to(now, member.voter)
         })
     }
 }

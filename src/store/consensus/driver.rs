@@ -30,7 +30,7 @@ use crate::base::shutdown::Shutdown;
 use crate::diststore::{self as wire, StoreSyncClient, TStoreSyncClient};
 use crate::node::Node;
 use crate::protocol::placement::ProcessId;
-use crate::protocol::types::{Client, PEER_TIMEOUTS, Refusal};
+use crate::protocol::types::{Client, PEER_TIMEOUTS};
 use crate::rpc::pool::Pool;
 use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
 
@@ -150,7 +150,7 @@ impl Consensus {
     }
 
     /// Handles a report from another node and returns this node's report as the reply.
-    pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, Refusal> {
+    pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, String> {
         let network = self.node.network();
         let request = from_report(request, &network)?;
         let reply = self
@@ -247,7 +247,7 @@ impl Consensus {
         };
         let others: Vec<_> = status
             .configuration
-            .seats
+            .members
             .iter()
             .map(|member| &member.node.location)
             .filter(|at| **at != status.me.location)
@@ -360,7 +360,7 @@ impl Consensus {
                 // An unknown method suggests a version without consensus, but an unrelated Thrift service
                 // would give the same error. So first check that the node belongs to this cluster.
                 if self.node.network_of(to) == Some(network) {
-                    self.step(|core, now| core.on_older_program(now, to));
+                    self.step(|core, now| core.on_older_release(now, to));
                 }
             }
             // Tell the membership layer, which looks for a route around the broken link or proof of an exit.
@@ -392,7 +392,7 @@ impl Consensus {
             self.host.fail(e);
             return None;
         }
-        let (report, status) = (core.report(now), core.standing(now).map(Arc::new));
+        let (report, status) = (core.report(now), core.lease_status(now).map(Arc::new));
         if state.report.as_ref() != Some(&report) {
             state.report = Some(report);
             self.changed.notify_all();
@@ -416,12 +416,12 @@ impl Consensus {
         before: Option<&LeaseStatus>,
         after: Option<&LeaseStatus>,
     ) {
-        let id_of = |status: &LeaseStatus| status.configuration.stamp;
+        let id_of = |status: &LeaseStatus| status.configuration.id;
         if before.map(id_of) != after.map(id_of) {
             self.host.on_change();
             if let Some(LeaseStatus { configuration, .. }) = after {
-                let ConfigurationId { era, epoch, .. } = configuration.stamp;
-                let members = counted(configuration.seats.len(), "member");
+                let ConfigurationId { era, epoch, .. } = configuration.id;
+                let members = counted(configuration.members.len(), "member");
                 // The simulator reads these two lines to check that all nodes make the same decisions.
                 info!("agreed on a configuration with {members} (era {era}, epoch {epoch})");
                 debug!("the new configuration is {configuration:?}");

@@ -12,7 +12,7 @@ pub const LEASE_MS: u64 = 2_000;
 
 /// How long a member that gives a grant must keep its promise not to help remove the receiver. This is 10%
 /// longer than the receiver relies on the grant, in case the giver's clock runs faster.
-const BINDING_MS: u64 = LEASE_MS + LEASE_MS / 10;
+const GRANT_KEPT_MS: u64 = LEASE_MS + LEASE_MS / 10;
 
 /// The grants of one epoch. Times are milliseconds on this node's clock.
 #[derive(Debug)]
@@ -54,18 +54,18 @@ impl Leases {
     }
 
     /// Returns true if `voter` may still be relying on a grant from this node.
-    pub fn is_bound_to(&self, now: u64, voter: Voter) -> bool {
+    pub fn has_unexpired_grant_to(&self, now: u64, voter: Voter) -> bool {
         // A member without a grant in this epoch may still have one from an earlier epoch, or from before
         // this node restarted. No such grant can be newer than `since`.
-        now < self.given.get(&voter).unwrap_or(&self.since) + BINDING_MS
+        now < self.given.get(&voter).unwrap_or(&self.since) + GRANT_KEPT_MS
     }
 
     /// Returns when this node's lease expires, which is when it stops holding valid grants from a majority of
     /// the members, either directly or through the relay. Returns 0 if it has had no lease in this epoch.
-    pub fn until(&self, configuration: &Configuration) -> u64 {
-        let members = configuration.seats.iter();
+    pub fn expiry(&self, configuration: &Configuration) -> u64 {
+        let members = configuration.members.iter();
         let asked_at = members.filter_map(|member| self.received.get(&member.voter));
-        majority_until(asked_at.copied().collect(), configuration).max(self.relayed_until)
+        majority_expiry(asked_at.copied().collect(), configuration).max(self.relayed_until)
     }
 
     /// Records that the member `from` has given a grant to all members except `uncovered`, in reply to a
@@ -76,14 +76,14 @@ impl Leases {
 
     /// Returns when the lease expires that this node, as the relay, can pass on to `voter`. This node must
     /// have given `voter` its own grant at the time `now`.
-    pub fn until_for(&self, now: u64, voter: Voter, configuration: &Configuration) -> u64 {
+    pub fn expiry_for(&self, now: u64, voter: Voter, configuration: &Configuration) -> u64 {
         // The first member is this node, whose own grant is added below.
-        let others = configuration.seats.iter().skip(1);
+        let others = configuration.members.iter().skip(1);
         let asked_at = others
             .filter_map(|member| self.for_others.get(&member.voter))
             .filter(|(_, uncovered)| !uncovered.contains(&voter))
             .map(|(asked_at, _)| *asked_at);
-        majority_until(asked_at.chain([now]).collect(), configuration)
+        majority_expiry(asked_at.chain([now]).collect(), configuration)
     }
 
     /// Records a lease that the relay has passed on to this node.
@@ -99,11 +99,11 @@ impl Leases {
 
 /// Returns until when a majority of the grants that were requested at the times `asked_at` are valid. Each
 /// grant must come from a different member. Returns 0 if there are too few grants.
-fn majority_until(mut asked_at: Vec<u64>, configuration: &Configuration) -> u64 {
+fn majority_expiry(mut asked_at: Vec<u64>, configuration: &Configuration) -> u64 {
     // Sort the grants newest first. For n members, the grants at indexes 0 to n / 2 are a majority. The
     // last of them expires first, and so ends the lease.
     asked_at.sort_unstable_by(|one, other| other.cmp(one));
     asked_at
-        .get(configuration.seats.len() / 2)
+        .get(configuration.members.len() / 2)
         .map_or(0, |at| at + LEASE_MS)
 }

@@ -22,10 +22,6 @@
 //! | absent member | A removed member that may return, and may hold the only replicas of some keys. |
 //! | dormant | Consensus is not in use, and the store takes its members from gossip. |
 //!
-//! The public fields and methods use shorter words: a `seat` is a [`VotingMember`], a `stamp` is a
-//! [`ConfigurationId`], a `synod` is a [`PaxosState`], `fates` are [`ExitStatuses`], and a `standing` is a
-//! [`LeaseStatus`].
-//!
 //! # Messages
 //!
 //! There is only one message, the [`Report`], which contains the sender's whole state. Each node calls every

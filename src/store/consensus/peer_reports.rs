@@ -61,7 +61,7 @@ impl PeerReports {
         }
         // An exiting process no longer answers calls, but it still sends its votes in its own calls. Treat
         // such a call as a reply too, so that the process stays in contact and can be part of a quorum.
-        if report.is_goodbye {
+        if report.is_exiting {
             replied_at = Some(now);
         }
         if self.0.len() < MAX_VOTING_MEMBERS {
@@ -129,7 +129,7 @@ impl PeerReports {
     /// Returns the reports that have arrived in the last `CONTACT_MS` from nodes that are not exiting.
     pub fn fresh(&self, now: u64) -> impl Iterator<Item = &Report> {
         self.reports().filter(move |report| {
-            self.has_heard(now, report.sender.voter, CONTACT_MS) && !report.is_goodbye
+            self.has_heard(now, report.sender.voter, CONTACT_MS) && !report.is_exiting
         })
     }
 }

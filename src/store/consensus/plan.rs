@@ -52,7 +52,7 @@ impl Plan<'_> {
                 .reports
                 .iter()
                 .find(|report| report.sender.node == *node)?;
-            if report.served != *settled || report.sender.is_leaving {
+            if report.served_placement != *settled || report.sender.is_leaving {
                 return None;
             }
             members.push(report.sender.clone());
@@ -61,12 +61,12 @@ impl Plan<'_> {
         // nodes have forgotten.
         let started_at = settled.iter().map(|node| node.generation as u64).max()?;
         Some(Configuration {
-            stamp: ConfigurationId {
-                era: started_at.max(self.current.stamp.era + 1),
+            id: ConfigurationId {
+                era: started_at.max(self.current.id.era + 1),
                 epoch: 0,
                 founder: me.voter,
             },
-            seats: members,
+            members,
             ..Configuration::default()
         })
     }
@@ -75,7 +75,7 @@ impl Plan<'_> {
     pub fn next(&self) -> Option<Configuration> {
         let current = self.current;
         let mut members: Vec<VotingMember> = current
-            .seats
+            .members
             .iter()
             .filter_map(|member| self.carry_over(member))
             .collect();
@@ -84,7 +84,7 @@ impl Plan<'_> {
         // would exit with nobody to hand their keys to.
         let is_joining = |at: &Location| {
             current
-                .seats
+                .members
                 .iter()
                 .all(|member| member.node.location != *at)
         };
@@ -92,11 +92,11 @@ impl Plan<'_> {
             members.iter().all(|member| member.is_leaving) && self.ring.iter().any(is_joining);
         // Never remove the last members, because an empty list would turn the consensus off.
         if members.is_empty() || leaves_too_early {
-            members.clone_from(&current.seats);
+            members.clone_from(&current.members);
         }
         let absent = self.absent(&members);
         let tie_breaker = self.tie_breaker(&members);
-        if members == current.seats
+        if members == current.members
             && absent == current.absent
             && tie_breaker == current.tie_breaker
         {
@@ -108,8 +108,8 @@ impl Plan<'_> {
             members.clear();
         }
         Some(Configuration {
-            stamp: self.next_id(),
-            seats: members,
+            id: self.next_id(),
+            members,
             absent,
             tie_breaker,
         })
@@ -138,7 +138,7 @@ impl Plan<'_> {
         };
         if let Some(present) = &self.current.tie_breaker
             && is_eligible(present)
-            && !self.is_unheard_by_quorum(present)
+            && !self.is_reported_silent_by_quorum(present)
         {
             // Its latest report names the process whose exit can be proven.
             let mut senders = self.impaired.iter().map(|report| &report.sender);
@@ -154,14 +154,14 @@ impl Plan<'_> {
         }
         // A joiner also seems impaired for a moment, between its first call and the first call to it.
         let candidate = self.impaired.iter().find(|report| {
-            let is_member = self.current.seat(report.sender.voter).is_some();
+            let is_member = self.current.member(report.sender.voter).is_some();
             (is_member || !report.is_in_service()) && is_eligible(&report.sender)
         });
         candidate.map(|report| report.sender.clone())
     }
 
     fn exit_status(&self, member: &VotingMember) -> Option<ExitStatus> {
-        self.own.fates.get(&member.node).copied()
+        self.own.exit_statuses.get(&member.node).copied()
     }
 
     /// Returns the entry for `member` in the next configuration, or `None` if the member is to be removed.
@@ -182,7 +182,7 @@ impl Plan<'_> {
             && restarted.node.generation > member.node.generation
         {
             // It may have restarted at another address, and two running members must not share an address.
-            let is_address_taken = self.current.seats.iter().any(|other| {
+            let is_address_taken = self.current.members.iter().any(|other| {
                 other != member
                     && other.node.location == restarted.node.location
                     && self.exit_status(other).is_none()
@@ -192,7 +192,7 @@ impl Plan<'_> {
             }
             return Some(restarted.clone());
         }
-        if self.is_unheard_by_quorum(member) {
+        if self.is_reported_silent_by_quorum(member) {
             return None;
         }
         // When the whole cluster is being shut down, members with a data directory stay in the
@@ -200,8 +200,8 @@ impl Plan<'_> {
         let is_shutting_down = self.reports.iter().all(|report| report.sender.is_leaving);
         match self.exit_status(member) {
             Some(ExitStatus::Lost | ExitStatus::Declared) => None,
-            Some(ExitStatus::Ended) if !is_shutting_down => None,
-            Some(ExitStatus::Ended) | None => Some(VotingMember {
+            Some(ExitStatus::Exited) if !is_shutting_down => None,
+            Some(ExitStatus::Exited) | None => Some(VotingMember {
                 is_leaving: member.is_leaving || reported.is_some_and(|sender| sender.is_leaving),
                 ..member.clone()
             }),
@@ -210,18 +210,18 @@ impl Plan<'_> {
 
     /// Returns true if a quorum reports that it has lost contact with `member`. With fewer accusers, one
     /// broken link could remove a healthy member although all others reach it.
-    fn is_unheard_by_quorum(&self, member: &VotingMember) -> bool {
-        let mut accusers: Vec<Voter> = self
+    fn is_reported_silent_by_quorum(&self, member: &VotingMember) -> bool {
+        let mut reporters: Vec<Voter> = self
             .reports
             .iter()
-            .filter(|report| report.unheard.contains(&member.voter))
+            .filter(|report| report.silent_members.contains(&member.voter))
             .map(|report| report.sender.voter)
             .collect();
         // The tie-breaker is too faulty to judge, so it sides with any accuser. If both halves of
         // the members accuse each other, Paxos chooses one of them.
-        accusers.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
+        reporters.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
         self.current
-            .is_quorum(self.own.sender.voter, &accusers, &self.own.fates)
+            .is_quorum(self.own.sender.voter, &reporters, &self.own.exit_statuses)
     }
 
     /// Adds the nodes that want to join to `members`.
@@ -238,7 +238,7 @@ impl Plan<'_> {
                 .absent
                 .iter()
                 .any(|member| member.voter == joiner.voter);
-            let is_new = self.current.seat(joiner.voter).is_none()
+            let is_new = self.current.member(joiner.voter).is_none()
                 && members
                     .iter()
                     .all(|member| member.node.location != joiner.node.location);
@@ -259,7 +259,7 @@ impl Plan<'_> {
         // Once the store has settled, the members hold every key, and nodes that were removed earlier are
         // not needed any more.
         let still_needed: &[VotingMember] = if is_settled { &[] } else { &current.absent };
-        let absent = current.seats.iter().chain(still_needed).filter(|former| {
+        let absent = current.members.iter().chain(still_needed).filter(|former| {
             let may_return = self.exit_status(former) < Some(ExitStatus::Lost);
             may_return && members.iter().all(|member| member.voter != former.voter)
         });
@@ -268,7 +268,7 @@ impl Plan<'_> {
 
     /// Returns the id of the next configuration.
     fn next_id(&self) -> ConfigurationId {
-        let (id, voters) = (self.current.stamp, self.current.voters());
+        let (id, voters) = (self.current.id, self.current.voters());
         let declared = voters
             .clone()
             .filter(|member| self.exit_status(member) == Some(ExitStatus::Declared));

@@ -7,7 +7,7 @@ use super::paxos::PaxosState;
 use crate::protocol::placement::ProcessId;
 
 /// The consensus state of the sending node. The vote, the exit statuses and the grant apply only to the
-/// configuration whose id is `stamp`.
+/// configuration whose id is `configuration_id`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The sender as a member. If it is not a member yet, this is the entry that it asks to have added.
@@ -15,22 +15,22 @@ pub struct Report {
     /// The generation number that identifies the sender's process in gossip. It can differ from `sender`'s.
     pub gossip_generation: i64,
     /// True if the sender is exiting. It still votes, but it does not serve requests or make proposals.
-    pub is_goodbye: bool,
+    pub is_exiting: bool,
     /// The id of the sender's configuration.
-    pub stamp: ConfigurationId,
+    pub configuration_id: ConfigurationId,
     /// The sender's configuration. It is left out unless the receiver should adopt it.
     pub configuration: Option<Configuration>,
     /// The sender's vote on the next configuration.
-    pub synod: PaxosState<Configuration>,
+    pub vote: PaxosState<Configuration>,
     /// True once the sender's vote may be counted: no member that it votes to remove still relies on its
     /// grant.
     pub vote_counts: bool,
     /// The members with which the sender has had no contact for so long that it wants them removed.
-    pub unheard: Vec<Voter>,
+    pub silent_members: Vec<Voter>,
     /// The members that the sender knows to have exited or to have been declared gone.
-    pub fates: ExitStatuses,
+    pub exit_statuses: ExitStatuses,
     /// While the sender is not using consensus, the nodes that held the keys when it last served. Else empty.
-    pub served: BTreeSet<ProcessId>,
+    pub served_placement: BTreeSet<ProcessId>,
     /// True in a reply if the sender gives the caller a grant. Grants from a majority let the caller serve.
     pub grants: bool,
     /// True if the sender relies on the relay, and needs no regular calls from other resting members.

@@ -18,7 +18,7 @@ pub struct LocalView {
     /// The nodes on the ring, excluding legacy nodes.
     pub ring: BTreeSet<Location>,
     /// The processes that are proven to have exited, each identified by its address and gossip generation.
-    pub ended: Vec<(Location, i64)>,
+    pub exited: Vec<(Location, i64)>,
     /// The nodes that currently hold the keys (the placement), or `None` if the store is not serving in it.
     pub serving: Option<BTreeSet<ProcessId>>,
     /// True if the store has finished rebalancing to the current placement.
@@ -39,7 +39,7 @@ pub struct Promises {
     /// The newest configuration that the node knows.
     pub configuration: Configuration,
     /// The node's vote on the next configuration.
-    pub synod: PaxosState<Configuration>,
+    pub vote: PaxosState<Configuration>,
 }
 
 /// The result of the consensus for the store: who the members are, and how long this node may serve.

@@ -72,8 +72,8 @@ fn from_configuration_id(id: Option<wire::Stamp>) -> Decoded<ConfigurationId> {
 fn to_configuration(configuration: &Configuration) -> wire::Configuration {
     let encode = |members: &[VotingMember]| members.iter().map(to_member).collect::<Vec<_>>();
     wire::Configuration {
-        stamp: Some(to_configuration_id(configuration.stamp)),
-        seats: Some(encode(&configuration.seats)),
+        stamp: Some(to_configuration_id(configuration.id)),
+        seats: Some(encode(&configuration.members)),
         absent: Some(encode(&configuration.absent)),
         tie_breaker: configuration.tie_breaker.as_ref().map(to_member),
     }
@@ -81,8 +81,8 @@ fn to_configuration(configuration: &Configuration) -> wire::Configuration {
 
 fn from_configuration(configuration: wire::Configuration) -> Decoded<Configuration> {
     Ok(Configuration {
-        stamp: from_configuration_id(configuration.stamp)?,
-        seats: list(configuration.seats, from_member)?,
+        id: from_configuration_id(configuration.stamp)?,
+        members: list(configuration.seats, from_member)?,
         absent: list(configuration.absent, from_member)?,
         tie_breaker: configuration.tie_breaker.map(from_member).transpose()?,
     })
@@ -145,23 +145,32 @@ fn from_relayed(relayed: wire::Relayed) -> Decoded<Relayed> {
 /// Encodes a report from a node of the cluster named `network`.
 pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
     let with_status = |status: ExitStatus| {
-        let nodes = report.fates.iter().filter(|(_, known)| **known == status);
+        let nodes = report
+            .exit_statuses
+            .iter()
+            .filter(|(_, known)| **known == status);
         Some(nodes.map(|(node, _)| node.into()).collect())
     };
     wire::Report {
         network: Some(network),
         sender: Some(to_member(&report.sender)),
         gossip_generation: Some(report.gossip_generation),
-        is_goodbye: Some(report.is_goodbye),
-        stamp: Some(to_configuration_id(report.stamp)),
+        is_goodbye: Some(report.is_exiting),
+        stamp: Some(to_configuration_id(report.configuration_id)),
         configuration: report.configuration.as_ref().map(to_configuration),
-        vote: Some(to_vote(&report.synod)),
+        vote: Some(to_vote(&report.vote)),
         vote_counts: Some(report.vote_counts),
-        unheard: Some(report.unheard.iter().map(|voter| *voter as i64).collect()),
-        exited: with_status(ExitStatus::Ended),
+        unheard: Some(
+            report
+                .silent_members
+                .iter()
+                .map(|voter| *voter as i64)
+                .collect(),
+        ),
+        exited: with_status(ExitStatus::Exited),
         lost: with_status(ExitStatus::Lost),
         declared: with_status(ExitStatus::Declared),
-        served: Some(report.served.iter().map(Into::into).collect()),
+        served: Some(report.served_placement.iter().map(Into::into).collect()),
         grants: Some(report.grants),
         is_resting: Some(report.is_resting),
         relayed: report.relayed.as_ref().map(to_relayed),
@@ -182,7 +191,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         })
     };
     let exit_statuses = [
-        with_status(report.exited, ExitStatus::Ended)?,
+        with_status(report.exited, ExitStatus::Exited)?,
         with_status(report.lost, ExitStatus::Lost)?,
         with_status(report.declared, ExitStatus::Declared)?,
     ];
@@ -193,14 +202,14 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
     Ok(Report {
         sender: from_member(report.sender.ok_or("the report does not name its sender")?)?,
         gossip_generation: report.gossip_generation.unwrap_or(0),
-        is_goodbye: report.is_goodbye.unwrap_or(false),
-        stamp: from_configuration_id(report.stamp)?,
+        is_exiting: report.is_goodbye.unwrap_or(false),
+        configuration_id: from_configuration_id(report.stamp)?,
         configuration: report.configuration.map(from_configuration).transpose()?,
-        synod: from_vote(report.vote)?,
+        vote: from_vote(report.vote)?,
         vote_counts: report.vote_counts.unwrap_or(false),
-        unheard: list(report.unheard, |voter| Ok(voter as u64))?,
-        fates: exit_statuses.into_iter().flatten().collect(),
-        served: list(report.served, ProcessId::try_from)?
+        silent_members: list(report.unheard, |voter| Ok(voter as u64))?,
+        exit_statuses: exit_statuses.into_iter().flatten().collect(),
+        served_placement: list(report.served, ProcessId::try_from)?
             .into_iter()
             .collect(),
         grants: report.grants.unwrap_or(false),
@@ -215,7 +224,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
 /// Encodes promises that were made in the cluster named `network`.
 pub(super) fn to_promises(promises: &Promises, network: String) -> wire::Promises {
     let configuration = to_configuration(&promises.configuration);
-    let vote = to_vote(&promises.synod);
+    let vote = to_vote(&promises.vote);
     wire::Promises::new(
         network,
         promises.voter as i64,
@@ -231,7 +240,7 @@ pub(super) fn from_promises(saved: wire::Promises) -> Decoded<(Promises, String)
         voter: saved.voter.unwrap_or(0) as u64,
         generation: saved.generation.unwrap_or(0),
         configuration: from_configuration(saved.configuration.unwrap_or_default())?,
-        synod: from_vote(saved.vote)?,
+        vote: from_vote(saved.vote)?,
     };
     Ok((promises, saved.network.unwrap_or_default()))
 }

@@ -147,7 +147,7 @@ fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
     } = lease_status;
     let is_member = configuration.contains(me);
     let leaving = configuration
-        .seats
+        .members
         .iter()
         .filter(|member| is_member && member.is_leaving && member.node != *me);
     let members = MemberSnapshot {
@@ -180,7 +180,7 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
             .into_iter()
             .map(|member| member.location)
             .collect(),
-        ended: node.ended(),
+        exited: node.ended(),
         serving: (may_act && routing.is_serving()).then(placement),
         is_settled: routing.is_settled(),
         is_out_of_service: node.is_out_of_service(),

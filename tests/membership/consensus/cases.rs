@@ -29,13 +29,13 @@ fn random_faults(seed: u64) {
             2 => world.cuts.extend(side.iter().map(|other| (*other, one))),
             3 => world.processes[one].paused_until = world.now + world.rng.below(5_000) as u64,
             // A tie-breaker lets a single member continue. Its loss needs an operator too.
-            4 if may_restart && (is_durable || world.latest().seats.len() > 1) => {
+            4 if may_restart && (is_durable || world.latest().members.len() > 1) => {
                 world.restart(one);
                 // The loss of a second voter may need an operator.
                 may_restart = is_durable;
             }
             5 if may_restart => {
-                world.processes[one].sight.is_out_of_service ^= true;
+                world.processes[one].view.is_out_of_service ^= true;
                 may_restart = is_durable;
             }
             _ => world.max_delay = 1 + world.rng.below(1_500),
@@ -46,7 +46,7 @@ fn random_faults(seed: u64) {
     world.cuts.clear();
     world.max_delay = 20;
     for process in &mut world.processes {
-        (process.paused_until, process.sight.is_out_of_service) = (0, false);
+        (process.paused_until, process.view.is_out_of_service) = (0, false);
     }
     assert!(
         world.run_until(RECOVERY, World::all_serve),
@@ -67,11 +67,11 @@ fn the_larger_side_goes_on_within_five_seconds_and_never_loses_its_lease() {
     world.cut_off(&[0, 1]);
     assert!(world.run_until(5_000, |world| {
         assert!((2..5).all(|at| world.serves(at)));
-        world.latest().seats.len() == 3
+        world.latest().members.len() == 3
     }));
     assert_eq!(world.latest().absent.len(), 2);
     assert_eq!(
-        world.standing(0).unwrap().awaited.len(),
+        world.lease_status(0).unwrap().awaited.len(),
         3,
         "it refuses by then"
     );
@@ -81,7 +81,7 @@ fn the_larger_side_goes_on_within_five_seconds_and_never_loses_its_lease() {
 fn a_member_that_calls_and_cannot_be_called_is_dropped_only_when_its_lease_is_over() {
     let mut world = World::serving(1, 3, false);
     world.processes[0].refuses_calls = true;
-    assert!(world.run_until(RECOVERY, |world| world.latest().seats.len() == 2));
+    assert!(world.run_until(RECOVERY, |world| world.latest().members.len() == 2));
     assert!(!world.serves(0));
 }
 
@@ -95,7 +95,7 @@ fn the_survivor_of_two_waits_until_the_other_is_restarted_or_declared_gone() {
         world.cut_off(&[1]);
         world.run(RECOVERY);
         assert!(!world.serves(0));
-        assert_eq!(world.standing(0).unwrap().awaited, [location(1)]);
+        assert_eq!(world.lease_status(0).unwrap().awaited, [location(1)]);
         assert!(world.declare_gone(0, 1));
         assert!(world.run_until(RECOVERY, |world| world.serves(0)));
     }
@@ -111,36 +111,38 @@ fn after_the_loss_of_a_majority_only_an_operator_goes_on() {
         assert!(world.declare_gone(0, gone));
     }
     assert!(world.run_until(RECOVERY, World::all_serve));
-    assert_eq!(world.latest().stamp.era, 2);
+    assert_eq!(world.latest().id.era, 2);
 }
 
 #[test]
 fn consensus_does_not_begin_with_a_placement_that_members_have_left_behind() {
     let mut world = World::new(1, 3, false);
     // The first member hears the others once, and begins.
-    assert!(world.run_until(2_000, |world| world.standing(0).is_some()));
+    assert!(world.run_until(2_000, |world| world.lease_status(0).is_some()));
     let first = world.latest().clone();
     let mut world = World::new(1, 3, false);
     let process = &mut world.processes[1];
-    process.sight.serving.as_mut().unwrap().pop_first();
-    process.core.tick(1, process.sight.clone(), 0);
+    process.view.serving.as_mut().unwrap().pop_first();
+    process.core.tick(1, process.view.clone(), 0);
     let mut request = world.processes[0].core.request(1, &location(1));
-    (request.stamp, request.configuration) = (first.stamp, Some(first));
+    (request.configuration_id, request.configuration) = (first.id, Some(first));
     for (at, takes_it) in [(1, false), (2, true)] {
         world.processes[at].core.on_request(1, &request, 0);
-        assert_eq!(world.standing(at).is_some(), takes_it);
+        assert_eq!(world.lease_status(at).is_some(), takes_it);
     }
-    assert!(world.run_until(2_000, |world| (0..3).all(|at| world.standing(at).is_none())));
+    assert!(world.run_until(2_000, |world| {
+        (0..3).all(|at| world.lease_status(at).is_none())
+    }));
 }
 
 #[test]
 fn the_members_agree_to_follow_gossip_when_an_older_program_joins() {
     let mut world = World::serving(1, 3, true);
     let (now, process) = (world.clock(0), &mut world.processes[0]);
-    process.sight.ring.insert(location(3));
-    process.core.on_older_program(now, &location(3));
+    process.view.ring.insert(location(3));
+    process.core.on_older_release(now, &location(3));
     assert!(world.run_until(RECOVERY, |world| {
-        (0..3).all(|at| world.standing(at).is_none())
+        (0..3).all(|at| world.lease_status(at).is_none())
     }));
 }
 
@@ -149,11 +151,11 @@ fn a_node_follows_gossip_if_older_programs_have_replaced_the_members_that_it_kne
     let mut world = World::serving(1, 3, true);
     world.restart(0);
     for other in 1..3 {
-        assert!(world.standing(0).is_some());
+        assert!(world.lease_status(0).is_some());
         let now = world.clock(0);
         world.processes[0]
             .core
-            .on_older_program(now, &location(other));
+            .on_older_release(now, &location(other));
     }
-    assert_eq!(world.standing(0), None);
+    assert_eq!(world.lease_status(0), None);
 }

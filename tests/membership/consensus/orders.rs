@@ -40,12 +40,12 @@ impl Search {
         let (me, Some(own)) = (at as Voter, &state.members[at]) else {
             return Vec::new();
         };
-        let seats = self.configuration.seats.iter().zip(&state.members);
-        let lost = seats.filter(|(_, it)| it.is_none() || self.flaw == Some(Flaw::FalseProof));
-        let fates: ExitStatuses = lost
-            .map(|(seat, _)| (seat.node.clone(), ExitStatus::Lost))
+        let members = self.configuration.members.iter().zip(&state.members);
+        let lost = members.filter(|(_, it)| it.is_none() || self.flaw == Some(Flaw::FalseProof));
+        let exit_statuses: ExitStatuses = lost
+            .map(|(member, _)| (member.node.clone(), ExitStatus::Lost))
             .collect();
-        let is_quorum = |voters: &[Voter]| self.configuration.is_quorum(me, voters, &fates);
+        let is_quorum = |voters: &[Voter]| self.configuration.is_quorum(me, voters, &exit_statuses);
         let sent: Vec<(Voter, &Vote)> = state.sent.iter().map(|(from, it)| (*from, it)).collect();
         let mut all = Vec::new();
         let mut step = |ballots: usize, change: &dyn Fn(&mut Vote)| {
@@ -94,14 +94,14 @@ impl Search {
 
 /// The most values that are chosen in any order, up to two.
 fn most_chosen(members: usize, ballots: usize, flaw: Option<Flaw>) -> usize {
-    let seat = |at| VotingMember {
+    let member = |at| VotingMember {
         voter: at as Voter,
         node: ProcessId::new(location(at), 1),
         is_durable: false,
         is_leaving: false,
     };
     let configuration = Configuration {
-        seats: (0..members).map(seat).collect(),
+        members: (0..members).map(member).collect(),
         ..Configuration::default()
     };
     let search = Search {

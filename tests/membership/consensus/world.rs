@@ -21,7 +21,7 @@ pub fn location(at: usize) -> Location {
 
 pub struct Process {
     pub core: Core,
-    pub sight: LocalView,
+    pub view: LocalView,
     /// It takes no step until then.
     pub paused_until: u64,
     /// Its own calls pass, and no others.
@@ -76,12 +76,12 @@ impl World {
         };
         for at in 0..count {
             let mut process = world.start(at, None);
-            process.sight.serving = Some(
+            process.view.serving = Some(
                 (0..count)
                     .map(|at| ProcessId::new(location(at), 1))
                     .collect(),
             );
-            process.sight.is_settled = true;
+            process.view.is_settled = true;
             world.processes.push(process);
         }
         world
@@ -94,7 +94,7 @@ impl World {
         world
             .processes
             .iter_mut()
-            .for_each(|it| it.sight.serving = None);
+            .for_each(|it| it.view.serving = None);
         world
     }
 
@@ -107,7 +107,7 @@ impl World {
         let node = ProcessId::new(location(at), generation);
         Process {
             core: Core::new(self.now * rate / 100, node, self.is_durable, promises),
-            sight: LocalView {
+            view: LocalView {
                 generation,
                 ring: self.locations.iter().cloned().collect(),
                 ..LocalView::default()
@@ -140,12 +140,12 @@ impl World {
         self.now * self.processes[at].rate / 100
     }
 
-    pub fn standing(&self, at: usize) -> Option<LeaseStatus> {
-        self.processes[at].core.standing(self.clock(at))
+    pub fn lease_status(&self, at: usize) -> Option<LeaseStatus> {
+        self.processes[at].core.lease_status(self.clock(at))
     }
 
     pub fn serves(&self, at: usize) -> bool {
-        self.standing(at)
+        self.lease_status(at)
             .is_some_and(|it| self.clock(at) < it.lease_until)
     }
 
@@ -183,8 +183,8 @@ impl World {
         }
         process
             .core
-            .tick(asked_at, process.sight.clone(), self.rng.bits());
-        let caller = process.sight.generation;
+            .tick(asked_at, process.view.clone(), self.rng.bits());
+        let caller = process.view.generation;
         // Like the driver, send a changed report to all nodes, and otherwise skip the resting ones.
         let report = Some(process.core.report(asked_at));
         let mut skipped = process.core.resting_targets();
@@ -229,7 +229,7 @@ impl World {
         let paused_until = process.paused_until;
         match &call.reply {
             _ if paused_until > self.now => return self.send(paused_until, call),
-            Some(_) if process.sight.generation != call.caller => return,
+            Some(_) if process.view.generation != call.caller => return,
             Some(reply) => {
                 process
                     .core
@@ -247,16 +247,16 @@ impl World {
     }
 
     fn check(&mut self, at: usize) {
-        let (seed, Some(standing)) = (self.seed, self.standing(at)) else {
+        let (seed, Some(status)) = (self.seed, self.lease_status(at)) else {
             return;
         };
-        let has_lease = self.clock(at) < standing.lease_until;
+        let has_lease = self.clock(at) < status.lease_until;
         assert!(
-            !(has_lease && self.dropped.contains(&standing.me)),
+            !(has_lease && self.dropped.contains(&status.me)),
             "seed {seed}: {at} was dropped and serves"
         );
-        let next = standing.configuration;
-        if let Some(known) = self.chosen.get(&next.stamp) {
+        let next = status.configuration;
+        if let Some(known) = self.chosen.get(&next.id) {
             return assert_eq!(*known, next, "seed {seed}");
         }
         assert!(
@@ -266,11 +266,11 @@ impl World {
         let before = self
             .chosen
             .values()
-            .flat_map(|it| &it.seats)
-            .map(|seat| &seat.node);
+            .flat_map(|it| &it.members)
+            .map(|member| &member.node);
         self.dropped
             .extend(before.filter(|node| !next.contains(node)).cloned());
-        self.chosen.insert(next.stamp, next);
+        self.chosen.insert(next.id, next);
         (0..self.processes.len()).for_each(|at| self.check(at));
     }
 }

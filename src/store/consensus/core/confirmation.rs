@@ -16,22 +16,23 @@ use crate::store::consensus::report::Report;
 impl Core {
     /// Returns true if a node whose configuration has the id `theirs` must be sent this node's configuration.
     pub(super) fn must_send_configuration(&self, theirs: ConfigurationId) -> bool {
-        let may_have_started_over = theirs.era == 0 || self.is_rival(theirs);
-        theirs < self.configuration.stamp && (self.is_confirmed || !may_have_started_over)
+        let may_have_started_over = theirs.era == 0 || self.is_competing_era(theirs);
+        theirs < self.configuration.id && (self.is_confirmed || !may_have_started_over)
     }
 
     /// Returns true if this node has given up on finding a quorum, and has found a store that does without it.
-    pub(super) fn is_forgotten(&self, now: u64) -> bool {
+    pub(super) fn is_configuration_abandoned(&self, now: u64) -> bool {
         let has_given_up = self.refuses_at.is_some_and(|at| now >= at);
-        let does_without = |report: &Report| report.holds_store || self.is_rival(report.stamp);
+        let runs_without_it =
+            |report: &Report| report.holds_store || self.is_competing_era(report.configuration_id);
         !self.is_confirmed
             && has_given_up
-            && (!self.older_nodes.is_empty() || self.peers.fresh(now).any(does_without))
+            && (!self.older_nodes.is_empty() || self.peers.fresh(now).any(runs_without_it))
     }
 
     /// Returns true if another node has started an era with the same number as this node's era.
-    fn is_rival(&self, theirs: ConfigurationId) -> bool {
-        let own = self.configuration.stamp;
+    fn is_competing_era(&self, theirs: ConfigurationId) -> bool {
+        let own = self.configuration.id;
         theirs.era == own.era && theirs.founder != own.founder
     }
 }

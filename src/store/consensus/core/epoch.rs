@@ -22,12 +22,12 @@ impl Core {
     /// the current members are unable to choose a next configuration.
     pub(super) fn become_dormant(&mut self, now: u64) {
         // The higher epoch makes the other nodes adopt the dormant configuration when they see it.
-        let mut id = self.configuration.stamp;
+        let mut id = self.configuration.id;
         id.epoch += 1;
         self.learn(
             now,
             Configuration {
-                stamp: id,
+                id,
                 ..Configuration::default()
             },
         );
@@ -39,10 +39,10 @@ impl Core {
         if !next.contains(me) {
             self.lease_until = 0;
             // If this node has missed an epoch, it may have been added and removed without knowing it.
-            let has_skipped = !before.is_dormant() && next.stamp.epoch != before.stamp.epoch + 1;
+            let has_skipped = !before.is_dormant() && next.id.epoch != before.id.epoch + 1;
             // The cluster has continued without this node, so its keys may be stale, and the others regard
             // its `ProcessId` as gone. With a new generation it joins as a new replica and catches up.
-            if before.contains(me) || has_skipped || !self.served.is_empty() {
+            if before.contains(me) || has_skipped || !self.served_placement.is_empty() {
                 me.generation = self.view.generation.max(me.generation.saturating_add(1));
             }
         }
@@ -64,7 +64,7 @@ impl Core {
         // just received a grant, so that the next decision cannot cut such a lease short.
         self.leases = Leases::new(now);
         self.rest = Rest::new(now);
-        self.served.clear();
+        self.served_placement.clear();
         self.waiting = None;
     }
 
@@ -74,12 +74,12 @@ impl Core {
         // Once this node has accepted a next configuration, others may count its vote at any moment. A
         // later grant could extend the lease of a member that the vote removes.
         let may_grant =
-            self.paxos.accepted.is_none() && self.configuration.seat(self.me.voter).is_some();
+            self.paxos.accepted.is_none() && self.configuration.member(self.me.voter).is_some();
         // A restarted member has the same voter but a new `ProcessId`. It gets no lease until a configuration
         // includes that `ProcessId`.
         let is_member = self
             .configuration
-            .seat(to.voter)
+            .member(to.voter)
             .is_some_and(|member| member.node == to.node);
         if !may_grant || !is_member {
             return false;
@@ -92,7 +92,7 @@ impl Core {
     pub(super) fn advance(&mut self, now: u64, random: u64) {
         // Once this node has announced its exit or is out of service, the others may remove it without waiting
         // for its lease to expire. So it must not obtain a lease.
-        if self.has_said_goodbye || self.view.is_out_of_service {
+        if self.is_exiting || self.view.is_out_of_service {
             return;
         }
         if let Some(next) = self.decide(now, random) {
@@ -103,7 +103,9 @@ impl Core {
             self.leases.receive(now, self.me.voter);
         }
         // A new epoch starts without grants. Taking the maximum keeps the earlier lease running meanwhile.
-        self.lease_until = self.lease_until.max(self.leases.until(&self.configuration));
+        self.lease_until = self
+            .lease_until
+            .max(self.leases.expiry(&self.configuration));
         self.update_rest(now);
     }
 
@@ -117,13 +119,13 @@ impl Core {
         }
         let voters = plan.reports.iter().map(|report| report.sender.voter);
         let mut smaller_voters = voters.filter(|voter| *voter < me);
-        if current.seat(me).is_none() {
+        if current.member(me).is_none() {
             // Only members propose. But if an operator has declared all of them gone, nobody is left to do so,
             // and the remaining node with the smallest voter id decides alone.
             let is_declared = |member: &VotingMember| {
                 self.exit_statuses.get(&member.node) == Some(&ExitStatus::Declared)
             };
-            let are_all_gone = current.seats.iter().all(is_declared);
+            let are_all_gone = current.members.iter().all(is_declared);
             if are_all_gone && smaller_voters.next().is_none() {
                 return plan.next();
             }
@@ -131,7 +133,7 @@ impl Core {
         }
         let wanted = plan.next();
         let rank = smaller_voters
-            .filter(|voter| current.seat(*voter).is_some())
+            .filter(|voter| current.member(*voter).is_some())
             .count() as u64;
         // After accepting a configuration, this node gives no grants until a decision is made. So it must
         // press for a decision even if it no longer wants a change, or the members' leases could run out.
@@ -153,7 +155,7 @@ impl Core {
             None
         };
         let fresh = self.peers.fresh(now);
-        let current = fresh.filter(|report| report.stamp == self.configuration.stamp);
+        let current = fresh.filter(|report| report.configuration_id == self.configuration.id);
         let (mut reports, impaired): (Vec<&Report>, _) = current.partition(|report| {
             report.is_in_service() && self.peers.has_contact(now, report.sender.voter, CONTACT_MS)
         });
@@ -202,11 +204,11 @@ impl Core {
         let reports: Vec<&Report> = self
             .peers
             .reports()
-            .filter(|report| report.stamp == current.stamp)
+            .filter(|report| report.configuration_id == current.id)
             .collect();
         let others: Vec<_> = reports
             .iter()
-            .map(|report| (report.sender.voter, &report.synod))
+            .map(|report| (report.sender.voter, &report.vote))
             .collect();
         self.paxos.propose(me, &others, is_quorum, wanted);
 
@@ -215,7 +217,7 @@ impl Core {
         let mut votes: Vec<_> = reports
             .iter()
             .filter(|report| report.vote_counts)
-            .map(|report| (report.sender.voter, &report.synod))
+            .map(|report| (report.sender.voter, &report.vote))
             .collect();
         if self.vote_counts(now) {
             votes.push((me, &self.paxos));

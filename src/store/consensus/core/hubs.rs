@@ -20,7 +20,7 @@ const MIN_MEMBERS: usize = 8;
 impl Core {
     /// Returns true if the node at `to` must be sent each change of this node's report at once.
     pub(crate) fn is_urgent(&self, now: u64, to: &Location) -> bool {
-        let members = &self.configuration.seats;
+        let members = &self.configuration.members;
         if members.len() < MIN_MEMBERS {
             return true;
         }
@@ -29,7 +29,7 @@ impl Core {
             .filter(|member| self.reaches(now, member, CONTACT_MS));
         let hubs = [
             reachable.min_by_key(|member| member.voter),
-            self.configuration.seat(self.paxos.promised.voter),
+            self.configuration.member(self.paxos.promised.voter),
             members.first(),
         ];
         let is_either_end =

@@ -17,7 +17,7 @@ use crate::store::consensus::state::LocalView;
 ///
 /// This is short enough that the member refuses requests before the majority continues without it, and long
 /// enough that a member that was merely paused can make contact again first.
-const PATIENCE_MS: u64 = 500;
+const GRACE_PERIOD_MS: u64 = 500;
 
 impl Core {
     /// Updates the core with what gossip and the store know, and takes any step that is due. The caller must
@@ -30,7 +30,7 @@ impl Core {
         if self.configuration.is_dormant() {
             self.me.node.generation = view.generation;
             if let Some(placement) = &view.serving {
-                self.served.clone_from(placement);
+                self.served_placement.clone_from(placement);
                 self.is_confirmed = true;
             }
         }
@@ -40,7 +40,7 @@ impl Core {
         self.peers.prune(now, &self.configuration);
         self.view = view;
         self.note_contact(now);
-        if self.is_forgotten(now) {
+        if self.is_configuration_abandoned(now) {
             self.learn(now, Configuration::default());
             self.me.voter = random;
         }
@@ -68,7 +68,7 @@ impl Core {
             self.merge_report(now, request, Direction::Request);
         }
         self.advance(now, random);
-        let is_behind = self.must_send_configuration(request.stamp);
+        let is_behind = self.must_send_configuration(request.configuration_id);
         let grants = self.grant(now, &request.sender);
         let relayed = if grants {
             self.relay_to(now, request.sender.voter)
@@ -97,9 +97,12 @@ impl Core {
             return;
         }
         self.merge_report(now, reply, Direction::Reply);
-        let current_id = self.configuration.stamp;
+        let current_id = self.configuration.id;
         // A grant is valid only for the epoch in which it was given, and for the generation that asked.
-        if reply.grants && reply.stamp == current_id && request.sender.node == self.me.node {
+        if reply.grants
+            && reply.configuration_id == current_id
+            && request.sender.node == self.me.node
+        {
             // Measure the grant's lifetime from when the request was sent. The reply may have been delayed,
             // or this process paused, for so long that the sender already regards the grant as expired.
             self.leases.receive(asked_at, sender.voter);
@@ -108,9 +111,9 @@ impl Core {
         // The next two checks need a reply that was sent after the current configuration was chosen. That is
         // certain only if this node had the configuration when it asked. An earlier reply could come from a
         // process that a current member has since replaced.
-        if request.stamp == current_id {
+        if request.configuration_id == current_id {
             self.note_replaced_members(sender);
-            if declines(&self.configuration, sender.voter, &reply.served) {
+            if must_reject(&self.configuration, sender.voter, &reply.served_placement) {
                 self.become_dormant(now);
             }
         }
@@ -119,9 +122,9 @@ impl Core {
 
     /// Records that the node at `location` runs a version without consensus. This node stops sending reports
     /// to that address until a report arrives from there.
-    pub fn on_older_program(&mut self, now: u64, location: &Location) {
+    pub fn on_older_release(&mut self, now: u64, location: &Location) {
         self.older_nodes.insert(location.clone());
-        let members = &self.configuration.seats;
+        let members = &self.configuration.members;
         let downgraded = members
             .iter()
             .filter(|member| self.older_nodes.contains(&member.node.location));
@@ -148,7 +151,7 @@ impl Core {
     /// Gives up the lease because this process is about to exit. From here on the node only votes, so that
     /// the other members still have a quorum with which to remove it.
     pub fn say_goodbye(&mut self) {
-        self.has_said_goodbye = true;
+        self.is_exiting = true;
         self.lease_until = 0;
         self.rest.is_resting = false;
     }
@@ -162,7 +165,7 @@ impl Core {
                 continue;
             };
             let process = (member.node.location.clone(), report.gossip_generation);
-            if report.sender.node == member.node && view.ended.contains(&process) {
+            if report.sender.node == member.node && view.exited.contains(&process) {
                 record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
@@ -188,12 +191,12 @@ impl Core {
         }
         self.lacked_quorum_at = now;
         // A node that has not had a lease yet is still joining, and needs more time to make contact.
-        let patience = if self.lease_until == 0 {
+        let grace_period = if self.lease_until == 0 {
             CONTACT_MS
         } else {
-            PATIENCE_MS
+            GRACE_PERIOD_MS
         };
-        self.refuses_at.get_or_insert(now + patience);
+        self.refuses_at.get_or_insert(now + grace_period);
     }
 
     /// Returns true if the voter of `sender` may still be running at another address.
@@ -204,7 +207,7 @@ impl Core {
         let Some(first) = self.peers.recent_report_of(now, sender.voter) else {
             return false;
         };
-        let has_exited = first.is_goodbye || self.exit_statuses.contains_key(&first.sender.node);
+        let has_exited = first.is_exiting || self.exit_statuses.contains_key(&first.sender.node);
         first.sender.node.location != sender.node.location && !has_exited
     }
 
@@ -221,20 +224,20 @@ impl Core {
         self.older_nodes.remove(&sender.node.location);
         self.peers.record(now, report, direction);
         if let Some(newer) = &report.configuration
-            && newer.stamp > self.configuration.stamp
-            && !declines(newer, self.me.voter, &self.served)
+            && newer.id > self.configuration.id
+            && !must_reject(newer, self.me.voter, &self.served_placement)
         {
             self.learn(now, newer.clone());
         }
         // Votes and exit statuses apply only to the sender's own epoch.
-        if report.stamp != self.configuration.stamp {
+        if report.configuration_id != self.configuration.id {
             return;
         }
         for member in self.configuration.known() {
-            if let Some(status) = report.fates.get(&member.node) {
+            if let Some(status) = report.exit_statuses.get(&member.node) {
                 record_exit(&mut self.exit_statuses, member, *status);
             }
-            if member.voter == sender.voter && report.is_goodbye {
+            if member.voter == sender.voter && report.is_exiting {
                 record_exit(&mut self.exit_statuses, member, member.status_after_exit());
             }
         }
@@ -244,7 +247,7 @@ impl Core {
             .voters()
             .any(|member| member.voter == self.me.voter)
         {
-            self.paxos.follow(&report.synod);
+            self.paxos.follow(&report.vote);
         }
     }
 
@@ -268,7 +271,7 @@ impl Core {
             .peers
             .reports()
             .filter(|report| report.sender.node.location == *to)
-            .map(|report| report.stamp)
+            .map(|report| report.configuration_id)
             .min();
         let is_behind = self.must_send_configuration(oldest_id.unwrap_or_default());
         Report {
@@ -285,15 +288,19 @@ fn record_exit(statuses: &mut ExitStatuses, member: &VotingMember, status: ExitS
     *known = status.max(*known);
 }
 
-/// Returns true if `voter`, which last served in the placement `served`, must reject the configuration
+/// Returns true if `voter`, which last served in the placement `served_placement`, must reject the configuration
 /// `first`.
 ///
 /// The first configuration of an era is created without a vote, by copying the placement (the nodes that hold
 /// the keys). A member may serve in a different placement before that configuration reaches it. A majority
 /// has then changed the membership through gossip, so the configuration is out of date and must not be used.
-fn declines(first: &Configuration, voter: Voter, served: &BTreeSet<ProcessId>) -> bool {
-    first.stamp.epoch == 0
-        && first.seat(voter).is_some()
-        && !served.is_empty()
-        && *served != first.placement()
+fn must_reject(
+    first: &Configuration,
+    voter: Voter,
+    served_placement: &BTreeSet<ProcessId>,
+) -> bool {
+    first.id.epoch == 0
+        && first.member(voter).is_some()
+        && !served_placement.is_empty()
+        && *served_placement != first.placement()
 }

@@ -73,7 +73,7 @@ impl Core {
 
     /// Returns the members with which this node keeps contact only through the relay.
     fn resting_peers(&self) -> impl Iterator<Item = &VotingMember> {
-        self.configuration.seats.iter().filter(|member| {
+        self.configuration.members.iter().filter(|member| {
             self.rest.is_resting
                 && !self.rest.uncovered.contains(&member.voter)
                 && self.view.ring.contains(&member.node.location)
@@ -88,7 +88,7 @@ impl Core {
         let may_rest = self.leases.relayed_until() >= now + RESERVE_MS
             && !self.rest.uncovered.contains(&self.me.voter)
             && !self.is_deciding()
-            && self.unheard(now).is_empty();
+            && self.silent_members(now).is_empty();
         if !may_rest {
             self.rest.disturbed_at = now;
         }
@@ -96,7 +96,7 @@ impl Core {
     }
 
     fn is_relay(&self, voter: Voter) -> bool {
-        let members = &self.configuration.seats;
+        let members = &self.configuration.members;
         members.len() >= MIN_MEMBERS && members[0].voter == voter
     }
 
@@ -106,7 +106,7 @@ impl Core {
             return None;
         }
         let mut relayed = Relayed::default();
-        for member in &self.configuration.seats[1..] {
+        for member in &self.configuration.members[1..] {
             match self.peers.contact_at(member.voter) {
                 Some(at) if now < at + COVER_MS && self.current_report_of(member).is_some() => {
                     let age = now.saturating_sub(at);
@@ -121,7 +121,7 @@ impl Core {
     /// Returns the relay's part of a reply to the member `to`, to which this node has just given a grant.
     pub(super) fn relay_to(&self, now: u64, to: Voter) -> Option<Relayed> {
         let coverage = self.coverage(now)?;
-        let until = self.leases.until_for(now, to, &self.configuration);
+        let until = self.leases.expiry_for(now, to, &self.configuration);
         Some(Relayed {
             lease_ms: until.saturating_sub(now),
             ..coverage
@@ -137,7 +137,7 @@ impl Core {
         if !self.is_relay(request.sender.voter) {
             return false;
         }
-        for member in &self.configuration.seats {
+        for member in &self.configuration.members {
             if !relayed.uncovered.contains(&member.voter) {
                 self.leases.give(now, member.voter);
             }
