@@ -5,7 +5,7 @@
 //!
 //! * **The cluster is running.** The cluster's entries are authoritative. This node fetches its keys as any
 //!   new member does, but skips the entries that it already has. Whatever else is in the recovered table is
-//!   removed, from the disk too.
+//!   discarded and removed from the disk.
 //! * **No member is running.** The [`rebalance`](super::rebalance) determines which nodes have the
 //!   acknowledged writes on their disks. Those nodes merge the recovered table into their main table. This
 //!   restart of a whole cluster from its disks is called a *restore*.
@@ -39,8 +39,8 @@ use crate::protocol::versions::written_at;
 use crate::store::replicated_write::Sum;
 use crate::sys::{Instant, random_bits};
 
-/// The maximum age, in milliseconds, of a write whose id is recovered from disk. The ids are needed to
-/// recognize retries. Clients stop retrying well before this age, so older ids are useless.
+/// The id of a write is recovered from disk only if the write is younger than this many milliseconds. The ids are
+/// needed to recognize retries, and clients stop retrying well before this age.
 const RECENT_MS: i64 = 60_000;
 
 /// The number of members that are called in parallel.
@@ -99,7 +99,8 @@ impl Restart {
             if is_recent && let Some((id, outcome)) = stored.write {
                 let point = stored.key.point;
                 self.dedup.recovered_writes.record(id, point, outcome, 0);
-                // A row does not say whether its write was an increment. If it was, the value is its number.
+                // The retry of an increment must be answered with the resulting number. A row does not say whether
+                // its write was an increment, so every value that is a number is recorded as such a result.
                 if let Some(number) = stored.entry.value.as_deref().and_then(parse_number) {
                     self.dedup
                         .record_sums(&[Sum { id, number }], outcome.version);
@@ -120,14 +121,15 @@ impl Restart {
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
         let state = directory.state();
-        // Votes from before a change to `--on-split continue` are out of date if the mode is changed back.
+        // The cluster last ran with `--on-split continue`, so its members may have changed without a vote. Any
+        // saved promises are older than that, and must not be used if the cluster returns to `--on-split stop`.
         if state.is_some_and(|state| !state.stops_on_split) {
             promises.forget();
         }
         promises.ignore_if_outdated(&saved.processes);
         let replicas = state.map(|state| state.replicas);
-        // A directory of an earlier release has no node id. Its voter id takes that role if there is one,
-        // because all copies of the directory share it.
+        // A directory that an earlier release wrote has no node id yet. Prefer its voter id to a random number, so
+        // that all copies of the directory get the same node id and can be recognized as copies.
         let voter = state.and_then(|state| promises.voter(&state.network));
         let new_id = || voter.unwrap_or_else(|| random_bits() as u64);
         self.claim = Some(DirectoryClaim::new(&mut directory, &self.view.node, new_id));
@@ -151,7 +153,8 @@ impl Restart {
         Ok(())
     }
 
-    /// Returns this process's claim to be the node of its data directory, if it has a directory.
+    /// Returns the claim that keeps two processes from running as the same node, or `None` without a data
+    /// directory.
     pub fn claim(&self) -> Option<&DirectoryClaim> {
         self.claim.as_ref()
     }
@@ -257,13 +260,13 @@ impl Restart {
     /// Performs the next rebalance step that involves the disk, which is either reloading recovered entries
     /// or saving the rebalance state. Returns false if no such step is due.
     pub fn recover_step(&self) -> bool {
-        // The rebalance lock is released before the slow work on tables and disks, because requests take it.
+        // Requests also take the rebalance lock, so it is released before the slow work on tables and disks.
         let (must_reload, wanted) = {
             let rebalance = self.view.rebalance();
             (rebalance.must_reload().cloned(), rebalance.wanted_save())
         };
-        // Reloaded entries may come from writes whose ids were not recovered. The deduplicator must know that
-        // before the entries are served, or it could apply a retry of such a write a second time.
+        // Reloaded entries may come from writes whose ids were not recovered. The deduplicator must be told before
+        // the entries are served. Otherwise it could take the retry of such a write for a new write.
         if must_reload.is_some() {
             self.dedup.on_restore();
         }
@@ -283,8 +286,8 @@ impl Restart {
                 self.view.rebalance().on_reloaded(found > 0);
             }
             (None, Some(wanted)) => {
-                // Stale entries are removed before the state is saved. If the order were reversed, a power
-                // failure in between could bring deleted keys back as part of an up-to-date directory.
+                // Stale entries are removed first, because saving the state marks the directory as up to date. In
+                // the opposite order, a power failure between the two steps could bring deleted keys back.
                 self.remove_unconfirmed(wanted);
                 self.dedup.confirm_recovered_writes();
                 if self.write_state(wanted) {
@@ -296,8 +299,8 @@ impl Restart {
         true
     }
 
-    /// Saves the current time in the data directory, as the last time that this node was a member of a
-    /// settled cluster. A later restart uses that time to judge how stale the directory is.
+    /// Records in the data directory that this node is a member of a settled cluster at the current time. A later
+    /// restart uses that time to judge how stale the directory is.
     pub fn save_use(&self) {
         // On the minority side of a partition, the directory must not be marked as fresh. The majority may
         // delete keys and later discard the tombstones, and this directory could then bring those keys back.
@@ -310,8 +313,8 @@ impl Restart {
         }
     }
 
-    /// Copies entries from the recovered table into the main table, for the keys in `lost` (the keys whose
-    /// replicas are all gone). Returns the number of entries that the main table accepted.
+    /// Copies the entries of the `lost` keys from the recovered table into the main table. A key is lost if all of
+    /// its replicas are gone. Returns the number of entries that the main table accepted.
     fn reload_lost(&self, lost: &LostKeys) -> usize {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return 0;
@@ -331,8 +334,8 @@ impl Restart {
         found
     }
 
-    /// Discards the entries that were loaded from disk but whose keys the running cluster did not send to
-    /// this node, and removes them from the disk. `wanted` is the state that is about to be saved.
+    /// Discards each recovered entry whose key the running cluster did not send to this node, and removes the entry
+    /// from the disk. `wanted` is the state that is about to be saved.
     fn remove_unconfirmed(&self, wanted: &Saved) {
         let Some(recovered) = self.storage.recovered.swap(None) else {
             return;

@@ -31,7 +31,7 @@ impl Agreement {
         self.status.load_full()
     }
 
-    /// Returns true if this process holds a valid lease under the identity `me`. Never blocks.
+    /// Returns true if this process holds a valid lease under the id `me`. Never blocks.
     pub fn has_lease(&self, me: &ProcessId) -> bool {
         // A removed node joins again under a new generation, and the caller may have got `me` before that.
         // The caller's routing snapshot is then out of date, so the new lease must not let it serve.

@@ -15,9 +15,9 @@ pub type Voter = u64;
 /// One member of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VotingMember {
-    /// The identity under which the member votes.
+    /// The id under which the member votes.
     pub voter: Voter,
-    /// The identity under which the member holds keys.
+    /// The id under which the member holds keys.
     pub node: ProcessId,
     /// True if the member has a data directory, so that it can vote as the same voter after a restart.
     pub is_durable: bool,
@@ -25,11 +25,11 @@ pub struct VotingMember {
     pub is_leaving: bool,
 }
 
-/// Identifies and orders configurations. Of all configurations that a node is sent, it adopts the highest by id.
+/// Identifies and orders configurations. A node adopts the configuration with the highest id that it receives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigurationId {
-    /// Increases to the cluster time when consensus starts, and by one when an operator declares a majority of the
-    /// voters gone.
+    /// The number of the era. When consensus starts, the number is taken from the cluster time. It grows by one
+    /// when an operator declares a majority of the voters gone.
     pub era: u64,
     /// The number of decisions since consensus started.
     pub epoch: u64,
@@ -54,7 +54,7 @@ pub enum ExitStatus {
 /// The members that are known to have exited or were declared gone, each with its status.
 pub type ExitStatuses = BTreeMap<ProcessId, ExitStatus>;
 
-/// The list of voting members. It is in force for one epoch, which lasts until they agree on the next list.
+/// The list of voting members. It is in force for one epoch, which lasts until the members agree on the next list.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
     /// The id of this configuration.
@@ -64,8 +64,8 @@ pub struct Configuration {
     /// The members that were removed since the store last finished a rebalance, and that may return. They may
     /// hold the only replicas of some keys.
     pub absent: Vec<VotingMember>,
-    /// A node that is too faulty to be a member, but votes while the number of members is even. It is no replica, and
-    /// neither gives nor needs grants.
+    /// A node that is too faulty to be a member, but votes while the number of members is even. It is not a replica
+    /// of any key, and neither gives nor needs grants.
     pub tie_breaker: Option<VotingMember>,
 }
 
@@ -137,9 +137,9 @@ impl Configuration {
         if 2 * missing_count < total {
             return true;
         }
-        // If a majority is missing, an operator must declare it gone: before it exited, it may have chosen a
-        // configuration that none of `voters` knows. If only half are missing, every majority includes one
-        // of `voters`, so it is enough that the missing members can never vote again.
+        // A missing majority may have chosen a configuration that none of `voters` knows, so only an operator can
+        // decide to continue without it. If exactly half are missing, every majority includes one of `voters`. It
+        // is then enough that the missing members can never vote again.
         let required = if 2 * missing_count == total {
             ExitStatus::Lost
         } else {

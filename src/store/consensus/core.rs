@@ -26,7 +26,7 @@ use crate::protocol::placement::ProcessId;
 /// The consensus state of one node.
 #[derive(Debug)]
 pub struct Core {
-    /// This node as a member. If it is not a member yet, this is the entry that it asks to have added.
+    /// This node's entry in the list of members. A node that is not a member yet asks to be added with this entry.
     me: VotingMember,
     /// The newest configuration that this node knows.
     configuration: Configuration,
@@ -42,7 +42,7 @@ pub struct Core {
     view: LocalView,
     /// The nodes that run a version without consensus.
     older_nodes: BTreeSet<Location>,
-    /// While consensus is not in use, the nodes that held the keys when this node last served. Else empty.
+    /// The placement in which this node last served requests. Empty while consensus is in use.
     served_placement: BTreeSet<ProcessId>,
     /// The last time at which this node was in contact with a quorum.
     had_quorum_at: u64,
@@ -50,10 +50,12 @@ pub struct Core {
     lacked_quorum_at: u64,
     /// When this node starts to refuse requests. It is set only while the node has no contact with a quorum.
     refuses_at: Option<u64>,
-    /// While a decision is due, the highest known ballot and when this node began waiting for it to finish.
+    /// The highest known ballot, and the time since which this node has waited for its result. `None` unless a
+    /// decision is due.
     waiting: Option<(Ballot, u64)>,
     is_exiting: bool,
-    /// True once this process has been in contact with a quorum of a configuration, or has served without one.
+    /// True once this process has been in contact with a quorum, or has served requests without consensus. Until
+    /// then its saved configuration may be out of date (see `confirmation`).
     is_confirmed: bool,
     /// How long a member must be silent before this node wants it removed.
     tolerated_silence: u64,
@@ -67,8 +69,9 @@ impl Core {
             generation: node.generation,
             ..LocalView::default()
         };
-        // The other members recognize a restart by a higher generation, so the new one must exceed the saved
-        // one. Gossip's generation may be too low, because a node raises its own each time it is removed.
+        // The other members recognize a restart by a higher generation, so this process must exceed the saved
+        // generation. The generation from gossip may be too low for that, because the saved generation was raised
+        // each time that this node was removed.
         node.generation = node.generation.max(promises.generation.saturating_add(1));
         Core {
             me: VotingMember {
@@ -199,8 +202,8 @@ impl Core {
         })
     }
 
-    /// Returns the part of this node's report that is the same for every receiver. Whenever it changes, the
-    /// caller should send it to the other nodes, and at once to those for which it is urgent (see `hubs`).
+    /// Returns the part of this node's report that is the same for every receiver. The caller should send each
+    /// change of the report to the other nodes. `hubs` decides which nodes must get the change at once.
     pub fn report(&self, now: u64) -> Report {
         Report {
             sender: self.me.clone(),
@@ -245,7 +248,8 @@ impl Core {
             .peers
             .report_of(voter)
             .is_some_and(|it| !it.is_in_service());
-        // Calls in one direction are enough to carry the votes of a node that is no replica.
+        // A node that only votes does not have to be reachable as a replica. Requests and replies both carry its
+        // vote, so calls in one direction are enough.
         let only_votes =
             is_out_of_service || self.configuration.tie_breaker.as_ref() == Some(member);
         voter == self.me.voter
@@ -253,8 +257,8 @@ impl Core {
             || (only_votes && self.peers.has_heard(now, voter, within))
     }
 
-    /// Returns true if this node's vote may be counted. The node must have accepted a next configuration, and
-    /// each member that this configuration removes must have stopped serving or hold no valid grant from this node.
+    /// Returns true if this node has accepted a next configuration, and its vote may be counted. The vote does not
+    /// count while a member that would be removed may still be serving on a grant from this node.
     fn vote_counts(&self, now: u64) -> bool {
         let Some((_, next)) = &self.paxos.accepted else {
             return false;
@@ -265,14 +269,15 @@ impl Core {
             return true;
         }
         self.configuration.members.iter().all(|member| {
-            // A voter that stays needs no wait. If its generation changes, the old one has stopped serving.
+            // There is no need to wait for a voter that stays. If it stays under a new generation, it has already
+            // stopped serving under the old generation.
             let stays = next.member(member.voter).is_some();
             // `Declared` is left out on purpose: the operator may be wrong, and the member may be running.
             let has_exited = matches!(
                 self.exit_statuses.get(&member.node),
                 Some(ExitStatus::Exited | ExitStatus::Lost)
             );
-            // A node that goes out of service gives up its lease, and the generation to which the lease belonged.
+            // A node that goes out of service gives up its lease and takes a new generation.
             let has_withdrawn = self.peers.report_of(member.voter).is_some_and(|report| {
                 !report.is_in_service() && report.sender.node.generation > member.node.generation
             });

@@ -44,7 +44,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two calls in a large cluster if neither node is a hub, whether or not the report changes.
 const SLOW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a caller thread sleeps at a time while its node needs no regular calls. Any change wakes it.
+/// How long a caller thread sleeps at a time while its target needs no regular calls. Any change wakes the thread.
 const REST: Duration = Duration::from_secs(60);
 
 /// The longest time for which an exiting process keeps voting so that the other members can remove it.
@@ -73,7 +73,7 @@ pub struct Consensus {
     calls: Pool<Client>,
     /// Guards the core and its file.
     state: UnfairMutex<State>,
-    /// Notified when this node's report or the resting targets change, so that the caller threads act on it.
+    /// Wakes the caller threads when this node's report or the set of resting targets changes.
     changed: UnfairCondvar,
     /// The published lease status. It is replaced only while `state` is locked.
     agreement: Arc<Agreement>,
@@ -149,15 +149,17 @@ impl Consensus {
         self.tick();
     }
 
-    /// Handles a report from another node and returns this node's report as the reply.
+    /// Handles a report from another node and returns this node's report as the reply. An error is a message that
+    /// says why this node does not reply with a report.
     pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, String> {
         let network = self.node.network();
         let request = from_report(request, &network)?;
         let reply = self
             .step(|core, now| core.on_request(now, &request, random_bits() as u64))
             .ok_or("consensus is not running on this node")?;
-        // The caller would take this node for a member in service if it runs an older release, or if the reply was made
-        // before the tick that tells the core.
+        // A node that is out of service must not appear to be in service. Its reply would give that impression in
+        // two cases: the caller runs an older release that ignores `is_out_of_service`, or the core does not know
+        // yet, because it is told only with the next tick.
         let would_mislead = request.is_out_of_service.is_none() || reply.is_in_service();
         if would_mislead && self.node.is_out_of_service() {
             return Err("the called node is out of service".into());
@@ -308,8 +310,8 @@ impl Consensus {
             // Copy the report before the call, so that a change during the call is noticed.
             let (sent, called_at) = (state.report.clone(), Instant::now());
             drop(state);
-            // A firewall may keep open connections working but reject the new ones that the store needs. The
-            // member would then look reachable. So if it is suspected, test it with a new connection.
+            // A firewall may keep open connections working, but reject the new connections that the store needs.
+            // The member would then look reachable. So a suspected member is tested with a new connection.
             if self.node.is_doubted(to) && !self.node.is_overloaded() {
                 self.calls.close_all(to);
             }
@@ -455,7 +457,7 @@ impl Consensus {
     }
 }
 
-/// Returns the unreachable members that keep a node with this status from serving. Empty without a status.
+/// Returns the unreachable members for which a node is waiting, or an empty list if it has no lease status.
 fn awaited_members(status: Option<&LeaseStatus>) -> &[Location] {
     match status {
         Some(status) => &status.awaited,

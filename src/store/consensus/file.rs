@@ -59,8 +59,8 @@ impl PromiseFile {
         self.make_room = Box::new(make_room);
     }
 
-    /// Ignores the saved promises if a release without consensus has used the data directory after they were
-    /// made. `processes` are the runs of this node whose keys the directory holds.
+    /// Ignores the saved promises if a release without consensus has used the data directory since the promises
+    /// were made. `processes` are the earlier processes of this node that stored their keys in the directory.
     ///
     /// The members in such promises may have been replaced long ago. The node would wait for them forever,
     /// and could make other nodes adopt its outdated configuration.
@@ -68,8 +68,9 @@ impl PromiseFile {
         let Some((promises, _)) = &self.saved else {
             return;
         };
-        // A process that takes part in consensus saves its generation here before it holds any keys. A
-        // dormant configuration is kept, because it names no members and preserves the number of the era.
+        // A process that takes part in consensus saves its generation in this file before it holds any keys. So a
+        // process with a later generation did not take part. A dormant configuration is kept anyway, because it
+        // names no members and preserves the number of the era.
         let is_later = |process: &ProcessId| process.generation > promises.generation;
         if !promises.configuration.is_dormant() && processes.iter().any(is_later) {
             warn!(

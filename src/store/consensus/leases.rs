@@ -17,17 +17,17 @@ const GRANT_KEPT_MS: u64 = LEASE_MS + LEASE_MS / 10;
 /// The grants of one epoch. Times are milliseconds on this node's clock.
 #[derive(Debug)]
 pub(super) struct Leases {
-    /// When this process started or learned the current configuration. Earlier grants are not recorded, so
-    /// this node assumes that it gave one to every member at this time.
+    /// When this process started, or when it learned the current configuration. Earlier grants are not recorded, so
+    /// this node assumes that it gave every member a grant at this time.
     since: u64,
     /// When this node last gave a grant to each member.
     given: BTreeMap<Voter, u64>,
-    /// For each member, when this node asked for the latest grant that it has received from the member.
+    /// The latest grant from each member, recorded as the time at which this node requested it.
     received: BTreeMap<Voter, u64>,
-    /// On the relay, each member's latest grant to the other members: when this node asked for it, and the
-    /// members to which it does not apply.
+    /// The latest grant that each member has given to the other members through this node, if this node is the
+    /// relay. A grant is recorded as the time of the request and the members that the grant excludes.
     for_others: BTreeMap<Voter, (u64, Vec<Voter>)>,
-    /// When the lease that the relay has passed on to this node expires.
+    /// The expiry time of the lease that this node has received from the relay.
     relayed_until: u64,
 }
 
@@ -60,8 +60,8 @@ impl Leases {
         now < self.given.get(&voter).unwrap_or(&self.since) + GRANT_KEPT_MS
     }
 
-    /// Returns when this node's lease expires, which is when it stops holding valid grants from a majority of
-    /// the members, either directly or through the relay. Returns 0 if it has had no lease in this epoch.
+    /// Returns the expiry time of this node's lease, or 0 if it has had no lease in this epoch. The lease lasts
+    /// while the node holds valid grants from a majority of the members, either directly or through the relay.
     pub fn expiry(&self, configuration: &Configuration) -> u64 {
         let members = configuration.members.iter();
         let asked_at = members.filter_map(|member| self.received.get(&member.voter));
@@ -74,8 +74,8 @@ impl Leases {
         self.for_others.insert(from, (asked_at, uncovered.to_vec()));
     }
 
-    /// Returns when the lease expires that this node, as the relay, can pass on to `voter`. This node must
-    /// have given `voter` its own grant at the time `now`.
+    /// Returns the expiry time of the lease that this relay can pass on to `voter`. The relay must have given
+    /// `voter` its own grant at the time `now`.
     pub fn expiry_for(&self, now: u64, voter: Voter, configuration: &Configuration) -> u64 {
         // The first member is this node, whose own grant is added below.
         let others = configuration.members.iter().skip(1);
@@ -91,14 +91,14 @@ impl Leases {
         self.relayed_until = self.relayed_until.max(until);
     }
 
-    /// Returns when the lease that the relay has passed on expires, or 0 if there has been none.
+    /// Returns the expiry time of the latest lease from the relay, or 0 if there has been none.
     pub fn relayed_until(&self) -> u64 {
         self.relayed_until
     }
 }
 
-/// Returns until when a majority of the grants that were requested at the times `asked_at` are valid. Each
-/// grant must come from a different member. Returns 0 if there are too few grants.
+/// Returns the expiry time of the lease that a set of grants gives, or 0 if they do not come from a majority.
+/// `asked_at` has the time at which each grant was requested. Each grant must come from a different member.
 fn majority_expiry(mut asked_at: Vec<u64>, configuration: &Configuration) -> u64 {
     // Sort the grants newest first. For n members, the grants at indexes 0 to n / 2 are a majority. The
     // last of them expires first, and so ends the lease.

@@ -70,15 +70,15 @@
 //! leases while others join or leave. The rates of the clocks must differ by less than 10%. The clocks do
 //! not have to show the same time.
 //!
-//! A tie-breaker gives no grants. A quorum that includes it still has half of the members, and so shares a member with
-//! every majority of the members.
+//! A tie-breaker gives no grants, but rule 2 still holds. A quorum that includes the tie-breaker also includes at
+//! least half of the members, so it shares a member with every majority that can grant a lease.
 //!
-//! # Identities
+//! # Voter ids and process ids
 //!
-//! A [`VotingMember`] has two identities. It votes as a [`Voter`], which lasts as long as the node remembers
-//! its Paxos promises: permanently with a data directory, and until the process exits without one. It holds
-//! keys as a [`ProcessId`](crate::protocol::placement::ProcessId), which lasts until the process exits or is removed from
-//! the configuration. A removed node has missed writes, so it joins again under a new `ProcessId`.
+//! A [`VotingMember`] has two ids. It votes as a [`Voter`], which lasts as long as the node remembers its Paxos
+//! promises: permanently with a data directory, and until the process exits without one. It holds keys as a
+//! [`ProcessId`](crate::protocol::placement::ProcessId), which lasts until the process exits or is removed from the
+//! configuration. A removed node has missed writes, so it joins again under a new `ProcessId`.
 //!
 //! # Nodes that do not support consensus
 //!
@@ -91,7 +91,7 @@
 //! # Why not Raft
 //!
 //! A decision is needed only when nodes join or leave, so a log and a leader would save nothing. A Raft
-//! library would replace only `paxos`, which is the smallest part. We would still need leases, identities,
+//! library would replace only `paxos`, which is the smallest part. We would still need leases, voter ids,
 //! support for clusters of one or two nodes, and the operator's override.
 //!
 //! # Layout

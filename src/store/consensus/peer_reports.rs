@@ -12,9 +12,11 @@ pub(super) const CONTACT_MS: u64 = 1_500;
 /// it) have normally expired by then, so the votes to remove it count immediately.
 pub(super) const SILENCE_MS: u64 = 2_500;
 
-/// A tie-breaker is replaced after this long without contact. It is faulty and often silent, and the members need
-/// its vote only if half of them fail. But while it counts, half of them cannot continue after the other half has
-/// exited.
+/// A tie-breaker is replaced after this long without contact.
+///
+/// The time is long because a tie-breaker is faulty and often silent, and its vote is needed only if half of the
+/// members fail. But a silent tie-breaker must be dropped eventually. It raises the size of a quorum, so that half
+/// of the members could not continue even with proof that the other half is lost.
 pub(super) const TIE_BREAKER_SILENCE_MS: u64 = 30_000;
 
 /// How a report reached this node.
@@ -107,7 +109,8 @@ impl PeerReports {
         self.0.values().map(|peer| &peer.report)
     }
 
-    /// Returns the last time by which calls both to and from `voter` had succeeded, here or at the relay.
+    /// Returns the time of the last contact with `voter`, either directly or through the relay. Contact requires a
+    /// successful call in each direction.
     pub fn contact_at(&self, voter: Voter) -> Option<u64> {
         let peer = self.0.get(&voter)?;
         // The older of the two times decides. A node that can call others but cannot be called is useless

@@ -20,8 +20,8 @@ pub(super) struct Plan<'a> {
     /// This node's own report, and the reports of all nodes in service that are in contact with it and have the
     /// same configuration.
     pub reports: Vec<&'a Report>,
-    /// The same for the nodes that can vote but cannot hold keys, because they are out of service or because calls
-    /// succeed in only one direction.
+    /// The reports of the nodes that have the same configuration and can vote, but cannot hold keys. Such a node is
+    /// out of service, or calls between it and this node succeed in only one direction.
     pub impaired: Vec<&'a Report>,
     /// The latest report of every other node, however old it is.
     pub peers: &'a PeerReports,
@@ -34,9 +34,9 @@ pub(super) struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Returns the configuration with which consensus starts. Its members are the nodes that now hold the
-    /// keys (the settled placement). Returns `None` unless this node is the first of them, and all of them
-    /// report that they serve in that placement.
+    /// Returns the configuration with which consensus starts. Its members are the nodes that now hold the keys (the
+    /// settled placement). Returns `None` unless this node is the first node of that placement, and all of its
+    /// nodes report that they serve in it.
     pub fn first(&self) -> Option<Configuration> {
         let (settled, me) = (self.settled?, &self.own.sender);
         let covers_ring = settled.iter().map(|node| &node.location).eq(self.ring);
@@ -57,8 +57,8 @@ impl Plan<'_> {
             }
             members.push(report.sender.clone());
         }
-        // A generation is the cluster time at which a process started. The era thus ranks above the eras that these
-        // nodes have forgotten.
+        // A generation is the cluster time at which a process started. Using the latest generation as the era makes
+        // the new era rank above earlier eras, even if these nodes no longer remember them.
         let started_at = settled.iter().map(|node| node.generation as u64).max()?;
         Some(Configuration {
             id: ConfigurationId {
@@ -117,8 +117,8 @@ impl Plan<'_> {
 
     /// Returns the tie-breaker for a configuration with these `members`.
     ///
-    /// An even number of members needs as many votes as one member more would. One more voter therefore costs nothing,
-    /// and lets the cluster survive one more failure.
+    /// A majority of four voters is three, and so is a majority of five. Adding a voter to an even number of
+    /// members therefore costs nothing, and lets the cluster survive one more failure.
     fn tie_breaker(&self, members: &[VotingMember]) -> Option<VotingMember> {
         // An older release does not know the tie-breaker, and would miscount the quorums.
         let is_older = |voter: Voter| {
@@ -140,7 +140,8 @@ impl Plan<'_> {
             && is_eligible(present)
             && !self.is_reported_silent_by_quorum(present)
         {
-            // Its latest report names the process whose exit can be proven.
+            // The tie-breaker may have a new generation. Take its entry from its latest report, because an exit is
+            // recognized only if the configuration names the process that has exited.
             let mut senders = self.impaired.iter().map(|report| &report.sender);
             let reported = senders.find(|sender| sender.voter == present.voter);
             return Some(reported.unwrap_or(present).clone());
@@ -152,7 +153,8 @@ impl Plan<'_> {
         if !members.iter().all(has_reported) {
             return None;
         }
-        // A joiner also seems impaired for a moment, between its first call and the first call to it.
+        // A healthy node that is joining seems impaired for a moment, because it calls before it is called. So a
+        // candidate must be a current member, or must say that it is out of service.
         let candidate = self.impaired.iter().find(|report| {
             let is_member = self.current.member(report.sender.voter).is_some();
             (is_member || !report.is_in_service()) && is_eligible(&report.sender)
@@ -208,8 +210,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Returns true if a quorum reports that it has lost contact with `member`. With fewer accusers, one
-    /// broken link could remove a healthy member although all others reach it.
+    /// Returns true if a quorum reports that it has lost contact with `member`. If fewer reports were enough, one
+    /// broken link could remove a healthy member that all other members can reach.
     fn is_reported_silent_by_quorum(&self, member: &VotingMember) -> bool {
         let mut reporters: Vec<Voter> = self
             .reports
@@ -217,8 +219,8 @@ impl Plan<'_> {
             .filter(|report| report.silent_members.contains(&member.voter))
             .map(|report| report.sender.voter)
             .collect();
-        // The tie-breaker is too faulty to judge, so it sides with any accuser. If both halves of
-        // the members accuse each other, Paxos chooses one of them.
+        // The tie-breaker is too faulty to judge who is silent, so it is counted as agreeing. If two halves of the
+        // members report each other as silent, Paxos decides which half stays.
         reporters.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
         self.current
             .is_quorum(self.own.sender.voter, &reporters, &self.own.exit_statuses)
@@ -250,8 +252,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Returns the absent list of a next configuration with these `members`. It names the removed members
-    /// that may return and whose keys may still be needed.
+    /// Returns the absent members for a next configuration with these `members`. They are the removed members that
+    /// may return and whose keys may still be needed.
     fn absent(&self, members: &[VotingMember]) -> Vec<VotingMember> {
         let current = self.current;
         let placement = current.placement();

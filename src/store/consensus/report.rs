@@ -7,12 +7,14 @@ use super::paxos::PaxosState;
 use crate::protocol::placement::ProcessId;
 
 /// The consensus state of the sending node. The vote, the exit statuses and the grant apply only to the
-/// configuration whose id is `configuration_id`.
+/// configuration that `configuration_id` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The sender as a member. If it is not a member yet, this is the entry that it asks to have added.
+    /// The sender's entry in the list of members. A sender that is not a member yet asks to be added with this
+    /// entry.
     pub sender: VotingMember,
-    /// The generation number that identifies the sender's process in gossip. It can differ from `sender`'s.
+    /// The generation that identifies the sender's process in gossip. It can differ from the generation in
+    /// `sender`.
     pub gossip_generation: i64,
     /// True if the sender is exiting. It still votes, but it does not serve requests or make proposals.
     pub is_exiting: bool,
@@ -22,14 +24,14 @@ pub struct Report {
     pub configuration: Option<Configuration>,
     /// The sender's vote on the next configuration.
     pub vote: PaxosState<Configuration>,
-    /// True once the sender's vote may be counted: no member that it votes to remove still relies on its
-    /// grant.
+    /// True once the sender's vote may be counted. A vote to remove members counts only when those members no
+    /// longer rely on a grant from the sender.
     pub vote_counts: bool,
-    /// The members with which the sender has had no contact for so long that it wants them removed.
+    /// The members that the sender wants to remove, because it has had no contact with them for too long.
     pub silent_members: Vec<Voter>,
     /// The members that the sender knows to have exited or to have been declared gone.
     pub exit_statuses: ExitStatuses,
-    /// While the sender is not using consensus, the nodes that held the keys when it last served. Else empty.
+    /// The placement in which the sender last served requests. Empty while the sender uses consensus.
     pub served_placement: BTreeSet<ProcessId>,
     /// True in a reply if the sender gives the caller a grant. Grants from a majority let the caller serve.
     pub grants: bool,
@@ -37,11 +39,13 @@ pub struct Report {
     pub is_resting: bool,
     /// Set if the sender is the relay.
     pub relayed: Option<Relayed>,
-    /// True in a reply to the relay if the grant also applies to every member that the request covers.
+    /// True in a reply to the relay if the sender also gives a grant to every member that the relay covers.
     pub grants_covered: bool,
-    /// True if the sender is out of service, so that it only votes. `None` if its release knows no tie-breaker.
+    /// True if the sender is out of service, so that it only votes. `None` if the sender runs an older release,
+    /// which does not support tie-breakers.
     pub is_out_of_service: Option<bool>,
-    /// True if the sender does not use consensus, and has keys of the store and enough members to serve them.
+    /// True if the store is running on the sender without consensus: the sender holds keys, and has enough members
+    /// to serve those keys.
     pub holds_store: bool,
 }
 
@@ -54,7 +58,8 @@ impl Report {
 /// What the relay adds to its reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Relayed {
-    /// The members that are not in contact with the relay. It covers all other members.
+    /// The members that are not in contact with the relay. The relay *covers* all other members, which means that
+    /// it collects grants for them.
     pub uncovered: Vec<Voter>,
     /// The relay has had contact with every covered member within this many milliseconds.
     pub contact_age_ms: u64,

@@ -25,7 +25,8 @@ pub struct LocalView {
     pub is_settled: bool,
     /// True while this node is out of service.
     pub is_out_of_service: bool,
-    /// True if this node follows gossip, and has keys of the store and enough members to serve them.
+    /// True if the store is running here without consensus: this node takes its members from gossip, holds keys,
+    /// and has enough members to serve those keys.
     pub holds_store: bool,
 }
 
@@ -45,7 +46,7 @@ pub struct Promises {
 /// The result of the consensus for the store: who the members are, and how long this node may serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// The identity under which this process holds keys, or will hold them once it is a member.
+    /// The id under which this process holds keys, or will hold them once it is a member.
     pub me: ProcessId,
     /// The current configuration.
     pub configuration: Configuration,

@@ -1,26 +1,30 @@
-//! Keeps a saved configuration that the cluster has forgotten from overruling that cluster.
+//! Prevents a restarted node from imposing a saved configuration that its cluster has abandoned.
 //!
-//! A release without consensus ignores the promise file, so the members can change behind its back. If consensus then
-//! starts again, its era ranks above the forgotten one, because eras are numbered by the cluster time. That does not
-//! help while the store runs without consensus, or in an era that an earlier release has numbered.
+//! A release without consensus ignores the promise file. While a cluster runs such a release, its members can
+//! change, and the configuration in the file becomes outdated. This is usually harmless. Eras are numbered by the
+//! cluster time, so when consensus starts again, the new era ranks above the saved era. But the saved configuration
+//! could still win if the store is running without consensus, or if the new era was started by an older release
+//! that does not number eras by time.
 //!
-//! A process has *confirmed* its configuration once it has been in contact with a quorum of it. Until then:
+//! A process therefore distrusts its saved configuration until it has *confirmed* that configuration, by making
+//! contact with a quorum of the voters. Until then:
 //!
-//! 1. It does not pass the configuration on to a node that may have started over.
-//! 2. If it finds the store running without that configuration, it drops its promises and votes under a new id.
+//! 1. The process does not send the configuration to a node that has none, or that is in a competing era.
+//! 2. If the store turns out to run without the configuration, the process drops its promises and takes a new voter id.
 
 use super::Core;
 use crate::store::consensus::configuration::ConfigurationId;
 use crate::store::consensus::report::Report;
 
 impl Core {
-    /// Returns true if a node whose configuration has the id `theirs` must be sent this node's configuration.
+    /// Returns true if this node must send its configuration to a node whose configuration has the id `theirs`.
     pub(super) fn must_send_configuration(&self, theirs: ConfigurationId) -> bool {
         let may_have_started_over = theirs.era == 0 || self.is_competing_era(theirs);
         theirs < self.configuration.id && (self.is_confirmed || !may_have_started_over)
     }
 
-    /// Returns true if this node has given up on finding a quorum, and has found a store that does without it.
+    /// Returns true if the cluster seems to have abandoned this node's saved configuration. That is the case if
+    /// this node has found no quorum in time, but has found nodes that run the store without the configuration.
     pub(super) fn is_configuration_abandoned(&self, now: u64) -> bool {
         let has_given_up = self.refuses_at.is_some_and(|at| now >= at);
         let runs_without_it =
@@ -30,7 +34,7 @@ impl Core {
             && (!self.older_nodes.is_empty() || self.peers.fresh(now).any(runs_without_it))
     }
 
-    /// Returns true if another node has started an era with the same number as this node's era.
+    /// Returns true if `theirs` belongs to an era that has the same number as this node's era, but another founder.
     fn is_competing_era(&self, theirs: ConfigurationId) -> bool {
         let own = self.configuration.id;
         theirs.era == own.era && theirs.founder != own.founder

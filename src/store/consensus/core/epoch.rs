@@ -13,8 +13,8 @@ use crate::store::consensus::report::Report;
 /// smaller voter id, and one turn for each round that has been started in this epoch.
 const TURN_MS: u64 = 200;
 
-/// The most turns that a member waits for members with smaller ids. The same limit applies separately to the
-/// turns that it waits for earlier rounds.
+/// The limit on each of the two parts of the delay: the turns for members with smaller ids, and the turns for
+/// earlier rounds.
 const MAX_TURNS: u64 = 8;
 
 impl Core {

@@ -1,13 +1,14 @@
-//! Hubs: the members that hear of every change at once, so that the other members need not.
+//! Hubs: saves calls during a decision, by sending changes at once only to and from a few members.
 //!
 //! Each step of a decision changes the report of every member. If all members sent each change to all others, a
 //! decision would take several rounds of calls between all pairs. In a large cluster that is short of processor time,
 //! these calls delay each other until members seem silent, which causes further decisions.
 //!
-//! A decision only needs the calls between its proposer and the other members. In a larger cluster, changes therefore
-//! travel at once only to and from the *hubs*: the member whose turn it is to propose first, the member that has
-//! started the present ballot, and the relay. The other pairs learn of changes by their regular calls. This affects
-//! only how soon a report arrives, and never what it means.
+//! A decision only needs the calls between its proposer and the other members. In a larger cluster, changes
+//! therefore travel at once only to and from the *hubs*. These are the member whose turn it is to propose first,
+//! the member that started the current ballot, and the relay. Two members that are not hubs learn of each other's
+//! changes through their regular calls. Hubs affect only how soon a report arrives, so safety does not depend on
+//! them.
 
 use super::Core;
 use crate::base::location::Location;

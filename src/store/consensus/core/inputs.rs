@@ -108,9 +108,9 @@ impl Core {
             self.leases.receive(asked_at, sender.voter);
             self.on_relayed(now, (asked_at, request), reply);
         }
-        // The next two checks need a reply that was sent after the current configuration was chosen. That is
-        // certain only if this node had the configuration when it asked. An earlier reply could come from a
-        // process that a current member has since replaced.
+        // The next two checks need a reply that was sent after the current configuration was chosen, because an
+        // earlier reply could come from a process that a member has since replaced. The reply is sure to be that
+        // recent only if this node already had the configuration when it sent the request.
         if request.configuration_id == current_id {
             self.note_replaced_members(sender);
             if must_reject(&self.configuration, sender.voter, &reply.served_placement) {
@@ -201,8 +201,8 @@ impl Core {
 
     /// Returns true if the voter of `sender` may still be running at another address.
     ///
-    /// The sender then has a copy of that voter's data directory. If it were taken for a restart, it would
-    /// displace a member that still holds a lease, and one voter could vote twice.
+    /// In that case the sender runs on a copy of the voter's data directory. Treating the sender as a restart would
+    /// displace a member that still holds a lease, and would let one voter vote twice.
     fn is_second_process(&self, now: u64, sender: &VotingMember) -> bool {
         let Some(first) = self.peers.recent_report_of(now, sender.voter) else {
             return false;
@@ -265,8 +265,9 @@ impl Core {
 
     /// Returns the report to send to the node at `to`.
     pub fn request(&self, now: u64, to: &Location) -> Report {
-        // Include the configuration unless the receiver is known to have it. If several voters have reported
-        // from that address, assume the oldest of their configurations. If none has, assume that it has none.
+        // Include the configuration unless the receiver is known to have it. If several voters have reported from
+        // that address, assume the oldest of their configurations. Without any report from there, assume that the
+        // receiver has no configuration.
         let oldest_id = self
             .peers
             .reports()
@@ -288,8 +289,8 @@ fn record_exit(statuses: &mut ExitStatuses, member: &VotingMember, status: ExitS
     *known = status.max(*known);
 }
 
-/// Returns true if `voter`, which last served in the placement `served_placement`, must reject the configuration
-/// `first`.
+/// Returns true if `voter` must reject the configuration `first`. `served_placement` is the placement in which the
+/// voter last served requests.
 ///
 /// The first configuration of an era is created without a vote, by copying the placement (the nodes that hold
 /// the keys). A member may serve in a different placement before that configuration reaches it. A majority

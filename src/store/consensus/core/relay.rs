@@ -1,4 +1,5 @@
-//! The relay: one member that passes leases and contact between the others while nothing has to be decided.
+//! The relay: saves calls while there is nothing to decide. One member collects grants for the other members, and
+//! tells them which members it can reach.
 //!
 //! If every member calls every other member, the number of calls grows with the square of the cluster size.
 //! So in a larger cluster the first member of the configuration acts as the *relay*. It exchanges reports
@@ -13,13 +14,13 @@
 //!
 //! 1. The relay asks member M for grants at time `t`. M gives one to every covered member, and records each
 //!    of them exactly as if that member had asked. The three lease rules therefore apply unchanged.
-//! 2. Member X asks the relay for a lease. The relay finds the time until which a majority's grants to X are
-//!    valid, counting each from its own `t`, and replies with the time that remains.
+//! 2. Member X asks the relay for a lease. The relay works out how long X still has grants from a majority,
+//!    counting each grant from the time `t` of its request, and replies with the time that remains.
 //! 3. X counts that time from when it sent its request, which was before the relay read its clock.
 //!
-//! X thus stops relying on M's grant at most `LEASE_MS` after `t`. The first part of that period is measured
-//! by the relay's clock and the rest by X's clock. Neither runs 10% slower than M's clock, so M is still
-//! bound when the period ends. Both steps ignore replies from another epoch.
+//! X thus stops relying on M's grant at most `LEASE_MS` after `t`. The first part of that period is measured by the
+//! relay's clock and the rest by X's clock. Neither clock runs 10% slower than M's clock, so M is still keeping its
+//! promise when the period ends. The relay and X both ignore replies from another epoch.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +32,8 @@ use crate::store::consensus::report::{Relayed, Report};
 /// The smallest configuration that uses a relay. In a smaller one the relay would save few calls.
 const MIN_MEMBERS: usize = 6;
 
-/// The relay covers a member for this long after their last contact, which is the time of two calls. Grants
-/// to a member that has crashed continue for this long, so a larger value would delay its removal.
+/// The relay covers a member for this long after their last contact. This is twice the interval between calls.
+/// Grants to a member that has crashed continue for this long, so a larger value would delay its removal.
 const COVER_MS: u64 = 500;
 
 /// A member rests only while its relayed lease lasts at least this long. If the relay fails, the member has
@@ -43,7 +44,7 @@ const RESERVE_MS: u64 = 1_250;
 /// members, so frequent changes would cost more calls than resting saves.
 const CALM_MS: u64 = 1_000;
 
-/// What a member knows from the relay in the current epoch, and whether it relies on that.
+/// Whether this node is resting, and what the relay has told it in the current epoch.
 #[derive(Debug)]
 pub(super) struct Rest {
     /// The members that the relay did not cover in its latest reply.
@@ -118,7 +119,8 @@ impl Core {
         Some(relayed)
     }
 
-    /// Returns the relay's part of a reply to the member `to`, to which this node has just given a grant.
+    /// Returns the relay's part of a reply to the member `to`, or `None` if this node is not the relay. This node
+    /// must have just given that member a grant.
     pub(super) fn relay_to(&self, now: u64, to: Voter) -> Option<Relayed> {
         let coverage = self.coverage(now)?;
         let until = self.leases.expiry_for(now, to, &self.configuration);
@@ -128,8 +130,8 @@ impl Core {
         })
     }
 
-    /// If `request` comes from the relay, gives a grant to every member that it covers, and returns true. The
-    /// caller must have given the sender a grant, which shows that this node may give grants.
+    /// If `request` comes from the relay, gives a grant to every member that the relay covers, and returns true.
+    /// This does not check whether grants are allowed, so call it only after the sender has been given a grant.
     pub(super) fn grant_to_covered(&mut self, now: u64, request: &Report) -> bool {
         let Some(relayed) = &request.relayed else {
             return false;
@@ -164,8 +166,8 @@ impl Core {
         {
             self.leases.receive_relayed(asked_at + relayed.lease_ms);
             self.rest.uncovered.clone_from(&relayed.uncovered);
-            // Contact is dated back to when the relay had it. The silence of a member that has crashed is
-            // then measured from the same moment as without a relay.
+            // Record the time at which the relay had the contact, not the current time. The silence of a member
+            // that has crashed is then measured from the same moment as without a relay.
             let contact_at = now.saturating_sub(relayed.contact_age_ms);
             let resting: Vec<Voter> = self.resting_peers().map(|member| member.voter).collect();
             for voter in resting {
