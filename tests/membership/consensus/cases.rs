@@ -1,6 +1,6 @@
 //! Random faults, and cases one by one. `CONSENSUS_SEEDS=20000` runs that many seeds.
 
-use super::world::{World, location};
+use super::cluster::{World, location};
 
 /// Within this time after the last fault all nodes serve, in milliseconds.
 const RECOVERY: u64 = 10_000;

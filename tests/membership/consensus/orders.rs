@@ -7,7 +7,7 @@ use thrifty_p2p::store::consensus::{
     Configuration, ExitStatus, ExitStatuses, PaxosState, Voter, VotingMember,
 };
 
-use super::world::location;
+use super::cluster::location;
 
 /// Each member proposes its own number.
 type Vote = PaxosState<Voter>;
