@@ -1,7 +1,8 @@
-//! `World`: cores on a network that cuts, delays and reorders, with clocks of different rates.
+//! `Cluster`: runs consensus cores on a simulated network that drops, delays and reorders messages. The clocks of
+//! the cores run at different rates.
 //!
-//! It checks all the time that a stamp names one configuration, that no process has a lease when any node
-//! knows that it was dropped, and that a dropped process never has a seat again.
+//! Three invariants are checked after every step. A configuration id names only one configuration. A process has no
+//! lease once any node knows of its removal. A removed process never becomes a member again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +23,13 @@ pub fn location(at: usize) -> Location {
 pub struct Process {
     pub core: Core,
     pub view: LocalView,
-    /// It takes no step until then.
+    /// The process takes no step until this time.
     pub paused_until: u64,
-    /// Its own calls pass, and no others.
+    /// True if the process can call others but cannot be called.
     pub refuses_calls: bool,
-    /// Of its clock, in per cent.
-    rate: u64,
-    /// Its report at the last tick.
+    /// The speed of the process's clock, in percent.
+    clock_rate: u64,
+    /// The process's report at the last tick.
     sent: Option<Report>,
 }
 
@@ -42,26 +43,26 @@ struct Call {
     reply: Option<Report>,
 }
 
-pub struct World {
+pub struct Cluster {
     pub now: u64,
     pub rng: Rng,
     pub processes: Vec<Process>,
-    /// Nothing passes from the first to the second.
+    /// The cut links. No message passes from the first node of a pair to the second.
     pub cuts: BTreeSet<(usize, usize)>,
     pub max_delay: usize,
     seed: u64,
     is_durable: bool,
     locations: Vec<Location>,
-    /// By the time of their arrival.
+    /// The requests and replies in transit, ordered by their time of arrival.
     calls: BTreeMap<(u64, u64), Box<Call>>,
     chosen: BTreeMap<ConfigurationId, Configuration>,
-    dropped: BTreeSet<ProcessId>,
+    removed: BTreeSet<ProcessId>,
 }
 
-impl World {
-    /// Nodes that are settled by gossip, and have not exchanged a report yet.
-    pub fn new(seed: u64, count: usize, is_durable: bool) -> World {
-        let mut world = World {
+impl Cluster {
+    /// Creates a cluster whose store has settled through gossip, and whose nodes have not exchanged a report yet.
+    pub fn new(seed: u64, count: usize, is_durable: bool) -> Cluster {
+        let mut cluster = Cluster {
             now: 1,
             rng: Rng::new(seed),
             processes: Vec::new(),
@@ -72,41 +73,41 @@ impl World {
             locations: (0..count).map(location).collect(),
             calls: BTreeMap::new(),
             chosen: BTreeMap::new(),
-            dropped: BTreeSet::new(),
+            removed: BTreeSet::new(),
         };
         for at in 0..count {
-            let mut process = world.start(at, None);
+            let mut process = cluster.start(at, None);
             process.view.serving = Some(
                 (0..count)
                     .map(|at| ProcessId::new(location(at), 1))
                     .collect(),
             );
             process.view.is_settled = true;
-            world.processes.push(process);
+            cluster.processes.push(process);
         }
-        world
+        cluster
     }
 
-    /// Nodes that all serve.
-    pub fn serving(seed: u64, count: usize, is_durable: bool) -> World {
-        let mut world = World::new(seed, count, is_durable);
-        assert!(world.run_until(2_000, World::all_serve), "seed {seed}");
-        world
+    /// Creates a cluster and runs it until all nodes serve.
+    pub fn serving(seed: u64, count: usize, is_durable: bool) -> Cluster {
+        let mut cluster = Cluster::new(seed, count, is_durable);
+        assert!(cluster.run_until(2_000, Cluster::all_serve), "seed {seed}");
+        cluster
             .processes
             .iter_mut()
             .for_each(|it| it.view.serving = None);
-        world
+        cluster
     }
 
     fn start(&mut self, at: usize, saved: Option<Promises>) -> Process {
-        let (generation, rate) = (self.now as i64, 100 + self.rng.below(10) as u64);
+        let (generation, clock_rate) = (self.now as i64, 100 + self.rng.below(10) as u64);
         let promises = saved.unwrap_or(Promises {
             voter: self.rng.bits(),
             ..Promises::default()
         });
         let node = ProcessId::new(location(at), generation);
         Process {
-            core: Core::new(self.now * rate / 100, node, self.is_durable, promises),
+            core: Core::new(self.now * clock_rate / 100, node, self.is_durable, promises),
             view: LocalView {
                 generation,
                 ring: self.locations.iter().cloned().collect(),
@@ -114,7 +115,7 @@ impl World {
             },
             paused_until: 0,
             refuses_calls: false,
-            rate,
+            clock_rate,
             sent: None,
         }
     }
@@ -137,7 +138,7 @@ impl World {
     }
 
     pub fn clock(&self, at: usize) -> u64 {
-        self.now * self.processes[at].rate / 100
+        self.now * self.processes[at].clock_rate / 100
     }
 
     pub fn lease_status(&self, at: usize) -> Option<LeaseStatus> {
@@ -161,8 +162,8 @@ impl World {
         self.run_until(time, |_| false);
     }
 
-    /// Has it become true within that time?
-    pub fn run_until(&mut self, time: u64, is_done: impl Fn(&World) -> bool) -> bool {
+    /// Runs until `is_done` returns true, or for `time` milliseconds. Returns false if the time ran out.
+    pub fn run_until(&mut self, time: u64, is_done: impl Fn(&Cluster) -> bool) -> bool {
         (0..time.div_ceil(STEP_MS)).any(|_| {
             let end = self.now + STEP_MS;
             (0..self.processes.len()).for_each(|at| self.tick(at));
@@ -252,7 +253,7 @@ impl World {
         };
         let has_lease = self.clock(at) < status.lease_until;
         assert!(
-            !(has_lease && self.dropped.contains(&status.me)),
+            !(has_lease && self.removed.contains(&status.me)),
             "seed {seed}: {at} was dropped and serves"
         );
         let next = status.configuration;
@@ -260,7 +261,7 @@ impl World {
             return assert_eq!(*known, next, "seed {seed}");
         }
         assert!(
-            !self.dropped.iter().any(|node| next.contains(node)),
+            !self.removed.iter().any(|node| next.contains(node)),
             "seed {seed}: one returns in {next:?}"
         );
         let before = self
@@ -268,7 +269,7 @@ impl World {
             .values()
             .flat_map(|it| &it.members)
             .map(|member| &member.node);
-        self.dropped
+        self.removed
             .extend(before.filter(|node| !next.contains(node)).cloned());
         self.chosen.insert(next.id, next);
         (0..self.processes.len()).for_each(|at| self.check(at));

@@ -1,4 +1,4 @@
-//! Does the consensus of a store keep its promises? Its deciding code runs here without threads or clocks.
+//! Tests that the consensus on membership is safe and makes progress. Its core runs here without threads or clocks.
 
 mod cases;
 mod cluster;

@@ -1,4 +1,5 @@
-//! One decision in every order: any state that a member has ever had may arrive anywhere, at any time.
+//! Tests one Paxos decision under every order of events. Any state that a member has ever had may reach any member
+//! at any time.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -14,7 +15,7 @@ type Vote = PaxosState<Voter>;
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct State {
-    /// None when the member has ended.
+    /// The vote of each member, or `None` if the member has exited.
     members: Vec<Option<Vote>>,
     sent: BTreeSet<(Voter, Vote)>,
     ballots: usize,
@@ -23,10 +24,10 @@ struct State {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Flaw {
-    /// Members that run are taken for lost.
+    /// Running members are wrongly considered lost.
     FalseProof,
     /// A voter restarts without its promises.
-    Amnesia,
+    ForgottenPromises,
 }
 
 struct Search {
@@ -35,7 +36,7 @@ struct Search {
 }
 
 impl Search {
-    /// The states after one step of a member.
+    /// Returns all states that one step of the member `at` can lead to.
     fn steps(&self, state: &State, at: usize) -> Vec<State> {
         let (me, Some(own)) = (at as Voter, &state.members[at]) else {
             return Vec::new();
@@ -64,7 +65,7 @@ impl Search {
         if state.ballots > 0 {
             step(state.ballots - 1, &|vote| vote.begin(me));
         }
-        if self.flaw == Some(Flaw::Amnesia) {
+        if self.flaw == Some(Flaw::ForgottenPromises) {
             step(state.ballots, &|vote| *vote = Vote::default());
         }
         for (_, other) in &sent {
@@ -82,7 +83,8 @@ impl Search {
             next.chosen.insert(*value);
             all.push(next);
         }
-        // Without halves, a member that has ended is one that takes no step.
+        // An exit changes the quorums only if the number of members is even. Otherwise it is the same as taking no
+        // more steps, which the search already covers.
         if state.members.len().is_multiple_of(2) {
             let mut next = state.clone();
             next.members[at] = None;
@@ -92,7 +94,7 @@ impl Search {
     }
 }
 
-/// The most values that are chosen in any order, up to two.
+/// Returns the largest number of values that any order of events chooses. The search stops when it finds two.
 fn most_chosen(members: usize, ballots: usize, flaw: Option<Flaw>) -> usize {
     let member = |at| VotingMember {
         voter: at as Voter,
@@ -140,5 +142,5 @@ fn one_value_is_chosen_in_every_order() {
 #[test]
 fn false_proof_or_forgotten_promises_let_two_values_be_chosen() {
     assert_eq!(most_chosen(2, 2, Some(Flaw::FalseProof)), 2);
-    assert_eq!(most_chosen(2, 2, Some(Flaw::Amnesia)), 2);
+    assert_eq!(most_chosen(2, 2, Some(Flaw::ForgottenPromises)), 2);
 }
