@@ -63,8 +63,8 @@ struct Answer {
 }
 
 impl DirectoryClaim {
-    /// Claims `directory` for `node`, which saves its identity there with its next state. A directory that
-    /// has no node id yet gets `new_id`.
+    /// Claims `directory` for `node`. The node's id and address are saved there with the next state. A directory
+    /// that has no node id yet gets `new_id`.
     pub fn new(
         directory: &mut Directory,
         node: &Node,
@@ -74,12 +74,12 @@ impl DirectoryClaim {
         let saved = state.map(|state| &state.saved);
         let placement = saved.and_then(|saved| saved.placement.as_ref());
         let members = placement.iter().flat_map(|placement| placement.members());
-        let former_address = match directory.identity() {
-            Some(identity) => Some(&identity.address),
+        let former_address = match directory.provenance() {
+            Some(provenance) => Some(&provenance.address),
             None => saved.and_then(|saved| Some(&saved.processes.last()?.location)),
         };
         let claim = DirectoryClaim {
-            id: directory.identity().map_or_else(new_id, |it| it.node),
+            id: directory.provenance().map_or_else(new_id, |it| it.node),
             began: Instant::now(),
             network: state.map(|it| it.network.clone()).unwrap_or_default(),
             path: directory.path().to_owned(),
@@ -87,7 +87,7 @@ impl DirectoryClaim {
             former_address: former_address.cloned(),
             former_members: members.map(|member| member.location.clone()).collect(),
         };
-        directory.set_identity(claim.id, node.location().clone());
+        directory.set_provenance(claim.id, node.location().clone());
         claim
     }
 

@@ -20,7 +20,7 @@
 //!
 //! The result of an increment also has a number. `sums` keeps those numbers, which travel with the results.
 //!
-//! This module calls `cluster`, `storage` and `lookup`.
+//! This module calls `cluster`, `storage` and `replica_reads`.
 
 pub(super) mod deduplicator;
 mod records;

@@ -1,9 +1,9 @@
-//! `Disk`: writes changes to disk with group commit, so that many changes share one sync.
+//! `Disk`: writes rows to disk with group commit, so that many writes share one sync.
 //!
-//! One thread takes all queued changes, appends them as one batch, syncs once, and wakes the threads that are
+//! One thread takes all queued row writes, appends them as one batch, syncs once, and wakes the threads that are
 //! waiting for them. The next batch accumulates during the sync.
 //!
-//! The disk mirrors the table. Threads can queue their changes in any order, so a change is skipped if the
+//! The disk mirrors the table. Threads can queue their row writes in any order, so a row write is skipped if the
 //! disk already has a newer row for its key. The committer looks that row up only if a newer entry is in the
 //! table or is being written.
 //!
@@ -11,7 +11,7 @@
 //! data after a failed sync, and a second sync would wrongly report success. The node also exits if the disk
 //! stops responding for a long time, and the cluster continues without it.
 //!
-//! A full disk should not make the node exit. Changes are therefore refused before they are queued (see
+//! A full disk should not make the node exit. Writes are therefore refused before they are queued (see
 //! [`room`](super::room)), and a batch that does not fit waits for space.
 
 use std::io;
@@ -51,7 +51,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the version of a key's newest entry that is in the table or is being written, or 0 if there is none.
 pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
 
-/// A position in the sequence of changes. Pass it to [`Disk::wait`] to wait until that change is on disk.
+/// A position in the sequence of row writes. Pass it to [`Disk::wait`] to wait until that row write is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Receipt(u64);
 
@@ -60,7 +60,7 @@ impl Receipt {
     pub const LAST: Receipt = Receipt(u64::MAX);
 }
 
-/// Writes changes to disk, or does nothing if the node has no data directory. It is shared between threads.
+/// Writes rows to disk, or does nothing if the node has no data directory. It is shared between threads.
 #[derive(Default)]
 pub struct Disk(Option<Arc<Committer>>);
 
@@ -71,9 +71,9 @@ pub struct DiskStats {
     pub syncs: u64,
     /// The total time spent in syncs, in nanoseconds.
     pub sync_nanos: u64,
-    /// The bytes of changes written, not counting the engine's overhead.
+    /// The bytes of rows written, not counting the engine's overhead.
     pub written: u64,
-    /// The bytes of changes that are waiting to be written.
+    /// The bytes of rows that are waiting to be written.
     pub waiting: u64,
     /// The free bytes on the file system at the last check.
     pub free: u64,
@@ -87,17 +87,17 @@ struct Committer {
     sync: SyncMode,
     patience: Duration,
     newest: Box<Newest>,
-    /// Locked to add or take changes, but never while they are being written.
+    /// Locked to add or take row writes, but never while they are being written.
     queue: Mutex<Queue>,
     /// Wakes the committer thread when there is work.
     appended: Condvar,
-    /// Wakes waiting threads when changes have reached the disk, or when the disk has failed.
+    /// Wakes waiting threads when row writes have reached the disk, or when the disk has failed.
     committed: Condvar,
-    /// The reason why the disk has failed. Once it is set, waiting for a change fails.
+    /// The reason why the disk has failed. Once it is set, waiting for a row write fails.
     failure: OnceLock<String>,
     /// The bytes that have been queued but not yet passed to the engine.
     waiting: AtomicU64,
-    /// Decides which changes there is space for. Locked only briefly.
+    /// Decides which writes there is space for. Locked only briefly.
     budget: Mutex<Budget>,
     /// The statistics so far. Locked only briefly.
     stats: Mutex<DiskStats>,
@@ -107,15 +107,15 @@ struct Committer {
 
 #[derive(Default)]
 struct Queue {
-    changes: Vec<RowWrite>,
+    row_writes: Vec<RowWrite>,
     bytes: usize,
-    /// `last` is the latest queued change, and `done` is the latest change that is on disk.
+    /// `last` is the latest queued row write, and `done` is the latest row write that is on disk.
     last: Receipt,
     done: Receipt,
     /// True if a caller is waiting for a sync.
     must_sync: bool,
     is_closed: bool,
-    /// True once the committer thread has exited, after which no further change reaches the disk.
+    /// True once the committer thread has exited, after which no further row write reaches the disk.
     is_over: bool,
 }
 
@@ -177,7 +177,7 @@ impl Disk {
     }
 
     /// Returns how long a write currently waits for the disk, which is zero unless every write is synced. If the
-    /// disk is idle, this also queues a change without effect, so that the next call has a fresh measurement.
+    /// disk is idle, this also queues a row write without effect, so that the next call has a fresh measurement.
     /// Never blocks for long.
     pub fn measure_sync_time(&self) -> Duration {
         let Some(committer) = self.0.as_ref().filter(|disk| disk.sync == SyncMode::Always) else {
@@ -195,19 +195,19 @@ impl Disk {
         self.0.as_ref()?.failure.get()
     }
 
-    /// Queues changes for writing. Blocks only while the queue is full, and at most until the disk fails.
-    pub fn append(&self, changes: impl IntoIterator<Item = RowWrite>) -> Receipt {
+    /// Queues row writes. Blocks only while the queue is full, and at most until the disk fails.
+    pub fn append(&self, row_writes: impl IntoIterator<Item = RowWrite>) -> Receipt {
         let Some(committer) = &self.0 else {
             return Receipt::default();
         };
-        let changes: Vec<RowWrite> = changes.into_iter().collect();
-        match changes.is_empty() {
+        let row_writes: Vec<RowWrite> = row_writes.into_iter().collect();
+        match row_writes.is_empty() {
             true => Receipt::default(),
-            false => committer.append(changes, false),
+            false => committer.append(row_writes, false),
         }
     }
 
-    /// Waits until the change with this receipt is on disk, which normally takes one or two syncs. Returns
+    /// Waits until the row write with this receipt is on disk, which normally takes one or two syncs. Returns
     /// false if the disk fails or is closed first.
     pub fn wait(&self, receipt: Receipt) -> bool {
         let is_waiting = |queue: &Queue| queue.done < receipt;
@@ -215,7 +215,7 @@ impl Disk {
         committer.all(|disk| disk.wait_while(&mut disk.queue.lock(), is_waiting))
     }
 
-    /// Syncs all changes queued so far, regardless of the sync mode. Blocks for one or two syncs, and returns
+    /// Syncs all row writes queued so far, regardless of the sync mode. Blocks for one or two syncs, and returns
     /// false if the disk fails.
     pub fn sync(&self) -> bool {
         let committer = self.0.as_ref();
@@ -242,7 +242,7 @@ impl Disk {
         Some(committer.refusal())
     }
 
-    /// Writes all queued changes and stops the committer thread. Blocks until that is done or the disk fails.
+    /// Writes out the whole queue and stops the committer thread. Blocks until that is done or the disk fails.
     pub fn close(&self) {
         if let Some(committer) = &self.0 {
             committer.queue.lock().is_closed = true;
@@ -253,13 +253,13 @@ impl Disk {
 }
 
 impl Committer {
-    fn append(&self, changes: Vec<RowWrite>, must_sync: bool) -> Receipt {
+    fn append(&self, row_writes: Vec<RowWrite>, must_sync: bool) -> Receipt {
         let mut queue = self.queue.lock();
         self.wait_while(&mut queue, |queue| queue.bytes > MAX_WAITING);
-        let bytes = changes.iter().map(RowWrite::size).sum::<usize>();
+        let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>();
         self.waiting.fetch_add(bytes as u64, Relaxed);
         queue.bytes += bytes;
-        queue.changes.extend(changes);
+        queue.row_writes.extend(row_writes);
         queue.must_sync |= must_sync;
         queue.last.0 += 1;
         self.appended.notify_one();
@@ -311,13 +311,13 @@ impl Committer {
             let sync_at = unsynced_since.map(|since| since + INTERVAL);
             let look_at = Instant::now() + LOOK_INTERVAL;
             let taken = self.take(sync_at.map_or(look_at, |at| at.min(look_at)));
-            is_over = taken.is_closed && taken.changes.is_empty();
-            let changes = self.effective(taken.changes)?;
-            let bytes = changes.iter().map(RowWrite::size).sum::<usize>() as u64;
+            is_over = taken.is_closed && taken.row_writes.is_empty();
+            let row_writes = self.effective(taken.row_writes)?;
+            let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
-            if !changes.is_empty() {
+            if !row_writes.is_empty() {
                 self.timer.lock().start(bytes);
-                self.engine.append(changes)?;
+                self.engine.append(row_writes)?;
                 self.stats.lock().written += bytes;
                 unsynced_since.get_or_insert_with(Instant::now);
             }
@@ -342,7 +342,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Waits until there are changes or `until` has passed, and then takes the whole queue.
+    /// Waits until there are row writes or `until` has passed, and then takes the whole queue.
     fn take(&self, until: Instant) -> Queue {
         let mut queue = self.queue.lock();
         let is_idle = |queue: &mut Queue| queue.last == queue.done && !queue.is_closed;
@@ -356,17 +356,17 @@ impl Committer {
         std::mem::replace(&mut queue, rest)
     }
 
-    /// Keeps only the newest change for each key, and drops that too if the disk already has a newer row.
-    fn effective(&self, mut changes: Vec<RowWrite>) -> io::Result<Vec<RowWrite>> {
-        let newest = |change: &RowWrite| (self.newest)(change.table_key());
-        changes.retain(|change| change.row.is_some() || newest(change) == 0);
-        changes.sort_by(|one, other| (&one.key, one.version).cmp(&(&other.key, other.version)));
-        changes.reverse();
-        changes.dedup_by(|one, last| one.key == last.key);
-        let mut effective = Vec::with_capacity(changes.len());
-        for change in changes {
-            if newest(&change) <= change.version || !self.engine.has_newer(&change)? {
-                effective.push(change);
+    /// Keeps only the newest row write for each key, and drops that too if the disk already has a newer row.
+    fn effective(&self, mut row_writes: Vec<RowWrite>) -> io::Result<Vec<RowWrite>> {
+        let newest = |row_write: &RowWrite| (self.newest)(row_write.table_key());
+        row_writes.retain(|row_write| row_write.row.is_some() || newest(row_write) == 0);
+        row_writes.sort_by(|one, other| (&one.key, one.version).cmp(&(&other.key, other.version)));
+        row_writes.reverse();
+        row_writes.dedup_by(|one, last| one.key == last.key);
+        let mut effective = Vec::with_capacity(row_writes.len());
+        for row_write in row_writes {
+            if newest(&row_write) <= row_write.version || !self.engine.has_newer(&row_write)? {
+                effective.push(row_write);
             }
         }
         Ok(effective)

@@ -65,7 +65,7 @@ pub(super) struct Database {
     pub rows: Keyspace,
     database: fjall::Database,
     memtable: u64,
-    /// Without a worker, changes stay in the journal and in memory, and take no other disk space.
+    /// Without a worker, row writes stay in the journal and in memory, and take no other disk space.
     pub has_worker: bool,
     /// Counts the batches that have found the memtable full. The lock is held while a batch is appended, so
     /// that no batch is split between two memtables. It is also held while a scan starts, so that the tables
@@ -100,9 +100,9 @@ impl Database {
         })
     }
 
-    pub fn append(&self, changes: &[RowWrite]) -> Result<()> {
+    pub fn append(&self, row_writes: &[RowWrite]) -> Result<()> {
         let mut batch = self.database.batch();
-        for RowWrite { key, row, .. } in changes {
+        for RowWrite { key, row, .. } in row_writes {
             match row {
                 Some(row) => batch.insert(&self.rows, &key[..], &row[..]),
                 None => batch.remove(&self.rows, &key[..]),
@@ -254,18 +254,18 @@ mod tests {
         // If the test fails, closing the database would wait forever for the deadlocked worker.
         let database = ManuallyDrop::new(Database::open(directory.path(), 1_000, true).unwrap());
         let row = Some(b"row".to_vec());
-        let changes = [RowWrite {
+        let row_writes = [RowWrite {
             row,
             ..RowWrite::remove(Key::new(b"key"))
         }];
         let (tree, deadline) = (&database.rows.tree, Instant::now() + 3 * WORKER_TIMEOUT);
         let busy = tree.get_flush_lock();
-        (0..2_000).for_each(|_| database.append(&changes).unwrap());
+        (0..2_000).for_each(|_| database.append(&row_writes).unwrap());
         let last = database.sequence();
         drop(busy);
         while tree.get_highest_persisted_seqno() < Some(last) {
             assert!(Instant::now() < deadline, "the worker hangs");
-            database.append(&changes).unwrap();
+            database.append(&row_writes).unwrap();
         }
         drop(ManuallyDrop::into_inner(database));
     }

@@ -3,7 +3,7 @@
 //! | File | Contents |
 //! |---|---|
 //! | `lock` | Locked by the process that uses the directory. Records when the node was last settled. |
-//! | `node.json` | The format, the cluster, the node's identity and its role ([`Saved`]). Replaced atomically. |
+//! | `node.json` | The format, the cluster, the provenance and the node's role ([`Saved`]). Replaced atomically. |
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 
 use super::damage::damaged;
 use super::engine::{Engine, Fjall, MEMTABLE, SyncMode};
-use super::provenance::{Origin, Provenance, origin_without_identity};
+use super::provenance::{Origin, Provenance, origin_without_provenance};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
@@ -48,8 +48,8 @@ pub struct Directory {
     engine: Arc<dyn Engine>,
     sync: SyncMode,
     state: Option<State>,
-    /// The identity that is saved with the state. Earlier releases save none.
-    identity: Option<Provenance>,
+    /// The provenance that is saved with the state. Earlier releases save none.
+    provenance: Option<Provenance>,
     origin: Origin,
     lock: File,
     used_at: Option<i64>,
@@ -128,9 +128,9 @@ impl Directory {
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
             Err(e) => return Err(failed(e)),
         };
-        let (stored, identity) = stored.unzip();
-        let identity = identity.flatten();
-        let origin = find_origin(path, identity.as_ref());
+        let (stored, provenance) = stored.unzip();
+        let provenance = provenance.flatten();
+        let origin = find_origin(path, provenance.as_ref());
         if let (Some(state), Some(wanted)) = (&stored, network) {
             let network = &state.network;
             if network.split_once('/').is_none_or(|(_, id)| id != wanted) {
@@ -148,7 +148,7 @@ impl Directory {
             path: path.to_owned(),
             sync,
             state: stored.map(|state| State { sync, ..state }),
-            identity,
+            provenance,
             origin,
             lock,
             used_at,
@@ -165,8 +165,8 @@ impl Directory {
     /// Returns the cluster of the directory at `path` if it is a node's original directory. Returns `None` for a
     /// copy, and for a directory without a readable state. Unlike opening the directory, this changes no file.
     pub(crate) fn cluster_of_original(path: &Path) -> Option<String> {
-        let (state, identity) = read_state(&fs::read(path.join(STATE)).ok()?).ok()?;
-        let is_original = find_origin(path, identity.as_ref()) == Origin::Original;
+        let (state, provenance) = read_state(&fs::read(path.join(STATE)).ok()?).ok()?;
+        let is_original = find_origin(path, provenance.as_ref()) == Origin::Original;
         is_original.then_some(state.network)
     }
 
@@ -191,9 +191,9 @@ impl Directory {
         self.state.as_ref()
     }
 
-    /// Returns the identity of the directory's node, unless the directory is new or from an earlier release.
-    pub(crate) fn identity(&self) -> Option<&Provenance> {
-        self.identity.as_ref()
+    /// Returns the directory's provenance, unless the directory is new or from an earlier release.
+    pub(crate) fn provenance(&self) -> Option<&Provenance> {
+        self.provenance.as_ref()
     }
 
     /// Returns how this directory relates to the directory in which its state was saved.
@@ -207,8 +207,8 @@ impl Directory {
     }
 
     /// Sets the node id and the address that are saved with every later state.
-    pub(crate) fn set_identity(&mut self, node: u64, address: Location) {
-        self.identity = Some(Provenance::new(node, address, &self.path));
+    pub(crate) fn set_provenance(&mut self, node: u64, address: Location) {
+        self.provenance = Some(Provenance::new(node, address, &self.path));
     }
 
     /// Assigns the directory to the cluster named `network`, in which it is a new node. The change becomes
@@ -236,7 +236,7 @@ impl Directory {
             )));
         }
         state.network = network.to_owned();
-        (self.identity, self.origin) = (None, Origin::OtherCluster);
+        (self.provenance, self.origin) = (None, Origin::OtherCluster);
         Ok(true)
     }
 
@@ -273,7 +273,7 @@ impl Directory {
     pub fn save(&self, state: &State) -> io::Result<()> {
         let new = self.path.join(NEW_STATE);
         let mut file = File::create(&new)?;
-        file.write_all(&write_state(state, self.identity.as_ref()))?;
+        file.write_all(&write_state(state, self.provenance.as_ref()))?;
         sync_all(&file)?;
         fs::rename(&new, self.path.join(STATE))?;
         sync_directory(&self.path)
@@ -290,20 +290,20 @@ fn read_use(lock: &File) -> (Option<i64>, i64) {
     (used_at, skew.unwrap_or(0))
 }
 
-/// Returns the origin of the directory at `path`, whose state has the given identity.
-fn find_origin(path: &Path, identity: Option<&Provenance>) -> Origin {
-    if let Some(identity) = identity {
-        return identity.origin_of(path);
+/// Returns the origin of the directory at `path`, whose state has the given provenance.
+fn find_origin(path: &Path, provenance: Option<&Provenance>) -> Origin {
+    if let Some(provenance) = provenance {
+        return provenance.origin_of(path);
     }
     // Every directory that a node has used has this file.
     let Ok(lock) = File::open(path.join("lock")) else {
         return Origin::Copy;
     };
     let (used_at, skew) = read_use(&lock);
-    origin_without_identity(&lock, used_at.map(|at| at.saturating_add(skew)))
+    origin_without_provenance(&lock, used_at.map(|at| at.saturating_add(skew)))
 }
 
-fn write_state(state: &State, identity: Option<&Provenance>) -> Vec<u8> {
+fn write_state(state: &State, provenance: Option<&Provenance>) -> Vec<u8> {
     let nodes = |nodes: &mut dyn Iterator<Item = &ProcessId>| -> Vec<String> {
         nodes.map(ToString::to_string).collect()
     };
@@ -327,8 +327,8 @@ fn write_state(state: &State, identity: Option<&Provenance>) -> Vec<u8> {
         "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
         "settlement": saved.switch_number,
     });
-    if let Some(identity) = identity {
-        text["identity"] = identity.to_json();
+    if let Some(provenance) = provenance {
+        text["identity"] = provenance.to_json();
     }
     // Sort explicitly, because the order of a map depends on a serde_json feature that any crate can enable.
     text.sort_all_objects();
@@ -373,8 +373,8 @@ fn read_state(bytes: &[u8]) -> Result<(State, Option<Provenance>), String> {
     if written != checksum(&checked_text(&String::from_utf8_lossy(bytes), written)) {
         return Err(damaged());
     }
-    let identity = Provenance::from_json(&state["identity"]);
-    Ok((parse_state(&state).ok_or_else(damaged)?, identity))
+    let provenance = Provenance::from_json(&state["identity"]);
+    Ok((parse_state(&state).ok_or_else(damaged)?, provenance))
 }
 
 fn parse_state(state: &Value) -> Option<State> {

@@ -31,7 +31,7 @@ use crate::base::parallel::parallel_map;
 use crate::protocol::stripes::STRIPES;
 use crate::sys::{Instant, Mutex, free_bytes, is_out_of_space};
 
-/// The size limit of the memtable, in bytes. The memtable holds the changes that are on disk only in the journal.
+/// The size limit of the memtable, in bytes. The memtable holds the rows that are on disk only in the journal.
 pub const MEMTABLE: u64 = 8 * 1024 * 1024;
 
 /// The bytes reserved for deletions and in-flight writes, in addition to the space for fjall's own work.
@@ -40,12 +40,12 @@ const MARGIN: u64 = 64 * 1024 * 1024;
 /// The number of threads that load rows at startup.
 const READERS: usize = 8;
 
-/// Determines when changes are synced to disk.
+/// Determines when writes are synced to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncMode {
     /// Every write is synced before it is acknowledged.
     Always,
-    /// Changes are synced once per second. A power cut may lose the last second of writes, but a crash of the
+    /// Writes are synced once per second. A power cut may lose the last second of writes, but a crash of the
     /// process loses nothing.
     Interval,
 }
@@ -58,14 +58,14 @@ pub type LiveBytes = dyn Fn() -> u64 + Send + Sync;
 
 /// Stores rows on disk. All methods except `load` and `track_live_bytes` are called from a single thread.
 pub trait Engine: Send + Sync {
-    /// Atomically appends changes to distinct keys. Until the next sync, the changes survive a crash of the
+    /// Atomically appends row writes to distinct keys. Until the next sync, they survive a crash of the
     /// process but may be lost in a power cut.
     ///
     /// # Errors
-    /// Fails if the changes cannot be written. The engine must not be used after that.
-    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()>;
+    /// Fails if the rows cannot be written. The engine must not be used after that.
+    fn append(&self, row_writes: Vec<RowWrite>) -> io::Result<()>;
 
-    /// Makes all appended changes durable.
+    /// Makes all appended row writes durable.
     ///
     /// # Errors
     /// Fails if the sync fails. The engine must not be used after that.
@@ -77,7 +77,7 @@ pub trait Engine: Send + Sync {
     ///
     /// # Errors
     /// Fails if a file is damaged or cannot be read.
-    fn has_newer(&self, _change: &RowWrite) -> io::Result<bool> {
+    fn has_newer(&self, _row_write: &RowWrite) -> io::Result<bool> {
         Ok(true)
     }
 
@@ -322,8 +322,8 @@ impl Fjall {
 }
 
 impl Engine for Fjall {
-    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()> {
-        let bytes = changes.iter().map(RowWrite::size).sum::<usize>() as u64;
+    fn append(&self, row_writes: Vec<RowWrite>) -> io::Result<()> {
+        let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>() as u64;
         self.attempt("write to", |state| {
             state.reclaimer.on_append();
             state.reviews.on_append(bytes);
@@ -331,7 +331,7 @@ impl Engine for Fjall {
                 // The journal's overhead at most doubles the size.
                 quota.spend(2 * bytes);
             }
-            state.database()?.append(&changes)
+            state.database()?.append(&row_writes)
         })
     }
 
@@ -349,9 +349,9 @@ impl Engine for Fjall {
         Ok(())
     }
 
-    fn has_newer(&self, change: &RowWrite) -> io::Result<bool> {
-        let row = self.attempt("read", |state| state.database()?.row(&change.key))?;
-        Ok(row.is_some_and(|row| change.is_older_than(&row)))
+    fn has_newer(&self, row_write: &RowWrite) -> io::Result<bool> {
+        let row = self.attempt("read", |state| state.database()?.row(&row_write.key))?;
+        Ok(row.is_some_and(|row| row_write.is_older_than(&row)))
     }
 
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {

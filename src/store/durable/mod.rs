@@ -6,7 +6,7 @@
 //! [committer](committer::Disk) and waits for it. The primary syncs while the write is being replicated.
 //!
 //! * [`directory`] locks the data directory and stores the node's role in its cluster.
-//! * `identity` records which node the directory belongs to, and recognizes a copy.
+//! * `provenance` records which node the directory belongs to, and recognizes a copy.
 //! * [`engine`] defines the storage engine, and explains why it is fjall.
 //! * `database` holds the code that depends on fjall's internals.
 //! * `journal` syncs fjall's journal in a way that cannot miss an error.
@@ -14,7 +14,7 @@
 //! * `waste` and `reclaimer` decide when to free the space of deleted and overwritten rows, and free it.
 //! * `damage` detects corruption that fjall would ignore.
 //! * [`row`] defines the on-disk encoding of an entry.
-//! * [`committer`] groups many changes into one sync.
+//! * [`committer`] groups many row writes into one sync.
 //! * `sync_timer` measures how long those syncs take, for the health checks.
 //!
 //! The `restart` module decides what a node does with its recovered entries. The decisions that the nodes of

@@ -36,7 +36,7 @@ pub(crate) enum Origin {
 }
 
 impl Provenance {
-    /// Returns the identity of the node `node`, which runs at `address` with the directory at `path`.
+    /// Returns the provenance of the directory at `path`, whose node has the id `node` and runs at `address`.
     pub fn new(node: u64, address: Location, path: &Path) -> Provenance {
         Provenance {
             node,
@@ -46,7 +46,7 @@ impl Provenance {
         }
     }
 
-    /// Returns the origin of the directory at `path`, in which this identity was found.
+    /// Returns the origin of the directory at `path`, in which this provenance was found.
     pub fn origin_of(&self, path: &Path) -> Origin {
         let is_original = |path| fingerprint(path) == Some(self.fingerprint);
         if is_original(path) {
@@ -78,9 +78,9 @@ impl Provenance {
     }
 }
 
-/// Returns the origin of a directory that has no identity, because an earlier release wrote it. `used_at` is
+/// Returns the origin of a directory that has no provenance, because an earlier release wrote it. `used_at` is
 /// the time that its `lock` file records, in milliseconds since 1970 on this host's clock.
-pub(super) fn origin_without_identity(lock: &File, used_at: Option<i64>) -> Origin {
+pub(super) fn origin_without_provenance(lock: &File, used_at: Option<i64>) -> Origin {
     let created = lock.metadata().and_then(|file| file.created()).ok();
     let created = created.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     match (created, used_at) {
@@ -111,24 +111,24 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::create_dir(&copy).unwrap();
         let saved = Provenance::new(u64::MAX, "::1:9900".parse().unwrap(), &data);
-        let identity = Provenance::from_json(&saved.to_json()).unwrap();
-        assert_eq!(identity, saved);
-        assert_eq!(identity.origin_of(&data), Origin::Original);
-        assert_eq!(identity.origin_of(&copy), Origin::CopyBesideOriginal);
+        let provenance = Provenance::from_json(&saved.to_json()).unwrap();
+        assert_eq!(provenance, saved);
+        assert_eq!(provenance.origin_of(&data), Origin::Original);
+        assert_eq!(provenance.origin_of(&copy), Origin::CopyBesideOriginal);
         fs::rename(&data, &renamed).unwrap();
-        assert_eq!(identity.origin_of(&renamed), Origin::Original);
+        assert_eq!(provenance.origin_of(&renamed), Origin::Original);
         fs::rename(&copy, &data).unwrap();
-        assert_eq!(identity.origin_of(&data), Origin::Copy);
+        assert_eq!(provenance.origin_of(&data), Origin::Copy);
     }
 
     #[test]
     fn a_lock_file_that_is_younger_than_its_contents_is_a_copy() {
         let lock = tempfile::tempfile().unwrap();
         if lock.metadata().unwrap().created().is_ok() {
-            assert_eq!(origin_without_identity(&lock, Some(1)), Origin::Copy);
+            assert_eq!(origin_without_provenance(&lock, Some(1)), Origin::Copy);
         }
         for used_at in [None, Some(i64::MAX)] {
-            assert_eq!(origin_without_identity(&lock, used_at), Origin::Original);
+            assert_eq!(origin_without_provenance(&lock, used_at), Origin::Original);
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Records that changes were appended, so that another merge may free more space.
+    /// Records that row writes were appended, so that another merge may free more space.
     pub fn on_append(&mut self) {
         self.is_merged = false;
     }

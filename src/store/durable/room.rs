@@ -1,4 +1,4 @@
-//! `Room`: compares a disk's free space with the engine's needs, and decides which changes to accept.
+//! `Room`: compares a disk's free space with the engine's needs, and decides which writes to accept.
 //!
 //! As a disk fills up, new values are refused first, then the pages of a rebalance, and deletions last.
 
@@ -6,7 +6,7 @@
 /// from switching between full and not full with every write.
 const HYSTERESIS: u64 = 4 << 20;
 
-/// The free bytes that no change may use. They are kept for the node's state file and the engine's metadata.
+/// The free bytes that no write may use. They are kept for the node's state file and the engine's metadata.
 const FLOOR: u64 = 1 << 20;
 
 /// The bytes of rebalance pages that a full disk still accepts, so that a returning node can catch up.
@@ -36,13 +36,13 @@ impl Room {
         (self.reserve + HYSTERESIS).saturating_sub(self.free)
     }
 
-    /// Returns true if `bytes` of changes physically fit. The engine's overhead at most doubles their size.
+    /// Returns true if `bytes` of writes physically fit. The engine's overhead at most doubles their size.
     pub(super) fn fits(self, bytes: u64) -> bool {
         self.free >= FLOOR + 2 * bytes
     }
 }
 
-/// The kind of change that needs disk space.
+/// The kind of write that needs disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// The write of a value.
@@ -53,7 +53,7 @@ pub enum Need {
     Deletion,
 }
 
-/// Decides which changes a disk accepts.
+/// Decides which writes a disk accepts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Budget {
     /// The space at the last check.
@@ -84,7 +84,7 @@ impl Budget {
     /// Returns true if there is space for `need` in addition to the `waiting` bytes that are already queued.
     pub fn accept(&mut self, need: Need, waiting: u64) -> bool {
         let room = self.room;
-        // `FLOOR` is added a second time to cover changes that have been accepted but not yet queued.
+        // `FLOOR` is added a second time to cover writes that have been accepted but not yet queued.
         let fits = |bytes| room.fits(FLOOR + waiting + bytes);
         // The engine may yet copy the earlier pages from its journal into a table. Deletions must still fit then.
         let after_flush = Room {

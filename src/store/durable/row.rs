@@ -27,7 +27,7 @@ pub(crate) const STORED_OVERHEAD: usize = POINT + HEAD + ID + 16;
 const TOMBSTONE: u8 = 1;
 const HAS_ID: u8 = 2;
 const EXISTED: u8 = 4;
-const UNDONE: u8 = 8;
+const ROLLED_BACK: u8 = 8;
 const EXPIRES: u8 = 16;
 
 /// A row to write to disk, or to remove from it.
@@ -53,14 +53,14 @@ pub struct Stored<'a> {
 }
 
 impl RowWrite {
-    /// Returns the change that stores `entry`. The id and result of `write` are stored too, unless it was a
+    /// Returns the row write that stores `entry`. The id and result of `write` are stored too, unless it was a
     /// conditional write whose condition failed, because such a write did not create the entry.
     pub fn write(key: Key<'_>, entry: &Entry, write: Option<(WriteId, WriteOutcome)>) -> RowWrite {
         let write = write.filter(|(_, outcome)| !outcome.is_unmet);
         let mut flags = if entry.is_tombstone() { TOMBSTONE } else { 0 };
         if let Some((_, outcome)) = write {
             flags |= HAS_ID | if outcome.existed { EXISTED } else { 0 };
-            flags |= if outcome.is_undone { UNDONE } else { 0 };
+            flags |= if outcome.is_undone { ROLLED_BACK } else { 0 };
         }
         let expires_at = entry.expires_at();
         flags |= if expires_at.is_some() { EXPIRES } else { 0 };
@@ -80,7 +80,7 @@ impl RowWrite {
         }
     }
 
-    /// Returns the change that removes a key, for use after the key has been dropped from the table.
+    /// Returns the row write that removes a key, for use after the key has been dropped from the table.
     pub fn remove(key: Key<'_>) -> RowWrite {
         RowWrite {
             key: [&key.point.to_be_bytes(), key.bytes].concat(),
@@ -89,7 +89,7 @@ impl RowWrite {
         }
     }
 
-    /// Returns a change that makes the disk write something, but alters no row. It removes the empty key at
+    /// Returns a row write that makes the disk write something, but alters no row. It removes the empty key at
     /// point 0, which no row can have, because the empty key hashes to another point.
     pub fn without_effect() -> RowWrite {
         RowWrite::remove(Key {
@@ -103,12 +103,12 @@ impl RowWrite {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
     }
 
-    /// Returns true if `row`, a stored row for the same key, has a higher version than this change.
+    /// Returns true if `row`, a stored row for the same key, has a higher version than this row write.
     pub fn is_older_than(&self, row: &[u8]) -> bool {
         decode(&self.key, row).is_some_and(|stored| stored.entry.version > self.version)
     }
 
-    /// Returns the approximate size of the change in memory, in bytes.
+    /// Returns the approximate size of the row write in memory, in bytes.
     pub fn size(&self) -> usize {
         self.key.len() + self.row.as_ref().map_or(0, Vec::len)
     }
@@ -140,7 +140,7 @@ pub fn decode<'a>(key: &'a [u8], row: &[u8]) -> Option<Stored<'a>> {
         let outcome = WriteOutcome {
             version,
             existed: flags & EXISTED != 0,
-            is_undone: flags & UNDONE != 0,
+            is_undone: flags & ROLLED_BACK != 0,
             is_unmet: false,
         };
         write = Some((id, outcome));
@@ -178,13 +178,13 @@ mod tests {
                 ..WriteOutcome::default()
             };
             for write in [None, Some((id, outcome))] {
-                let change = RowWrite::write(key, &entry, write);
+                let row_write = RowWrite::write(key, &entry, write);
                 let entry = entry.clone();
-                let row = change.row.as_deref().unwrap_or_default();
+                let row = row_write.row.as_deref().unwrap_or_default();
                 let expected = Stored { key, entry, write };
-                assert_eq!(decode(&change.key, row), Some(expected));
+                assert_eq!(decode(&row_write.key, row), Some(expected));
                 let cut = &row[..HEAD - 1];
-                assert_eq!(decode(&change.key, cut), None);
+                assert_eq!(decode(&row_write.key, cut), None);
             }
         }
     }

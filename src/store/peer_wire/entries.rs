@@ -54,27 +54,32 @@ pub fn encode_replicated(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
 ///
 /// # Errors
 /// Fails if the key is missing or too long, or if the version is invalid.
-pub fn decode_replicated(copy: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
-    let pair = wire::KeyValue::new(copy.key, copy.value, copy.version, copy.expires_at);
+pub fn decode_replicated(encoded: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
+    let pair = wire::KeyValue::new(
+        encoded.key,
+        encoded.value,
+        encoded.version,
+        encoded.expires_at,
+    );
     let (key, entry) = from_key_value(pair)?;
     let outcome = WriteOutcome {
         version: entry.version,
-        existed: copy.existed.unwrap_or(false),
-        is_undone: copy.is_undo.unwrap_or(false),
-        is_unmet: copy.differs.unwrap_or(false),
+        existed: encoded.existed.unwrap_or(false),
+        is_undone: encoded.is_undo.unwrap_or(false),
+        is_unmet: encoded.differs.unwrap_or(false),
     };
     let decode = |sum: wire::Sum| Sum {
         id: sum.id.unwrap_or_default().into(),
         number: sum.number.unwrap_or(0),
     };
     let write = PendingWrite {
-        sums: copy.sums.into_iter().flatten().map(decode).collect(),
-        id: copy.id.map(WriteId::from),
-        sequence: copy.sequence.unwrap_or(0),
+        sums: encoded.sums.into_iter().flatten().map(decode).collect(),
+        id: encoded.id.map(WriteId::from),
+        sequence: encoded.sequence.unwrap_or(0),
         entry,
-        replaces: copy.replaces,
+        replaces: encoded.replaces,
         outcome,
-        must_keep: copy.must_keep.unwrap_or(false),
+        must_keep: encoded.must_keep.unwrap_or(false),
     };
     Ok((key, write))
 }

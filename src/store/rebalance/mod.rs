@@ -61,7 +61,7 @@
 //! | file | job |
 //! |---|---|
 //! | `state`, `state_machine` | The state of one node, and its transitions through the five phases. |
-//! | `status`, `exchange` | The status that nodes report to each other, and how a node reacts to it. |
+//! | `progress`, `exchange` | The status that nodes report to each other, and how a node reacts to it. |
 //! | `transfer` | Which keys a puller requests, and which keys a source sends. |
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
 //! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
@@ -71,7 +71,7 @@
 //! | `routing` | The snapshot of the state that is used to route requests. |
 //! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
 //!
-//! This module only makes decisions. It does no I/O, reads no clock and starts no threads; `store::moving`
+//! This module only makes decisions. It does no I/O, reads no clock and starts no threads; `rebalance_driver`
 //! makes the calls. The caller keeps the [`Rebalance`] behind a lock. Requests avoid that lock by using an
 //! immutable [`Routing`] snapshot.
 

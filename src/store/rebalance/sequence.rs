@@ -1,6 +1,6 @@
 //! `WriteSequence`: numbers the writes that one process coordinates, and tracks which are still pending.
 //!
-//! A write is *finished* once all replicas have the same final result, which is either the written entry or
+//! A write is *committed* once all replicas have the same final result, which is either the written entry or
 //! its rollback. Until then the write is *pending*, and replicas must not return it to readers.
 
 use std::collections::BTreeSet;
@@ -18,8 +18,8 @@ pub struct WriteSequence {
     writer: u16,
     /// Guards the sequence numbers. The lock is only held for a lookup or an update.
     numbers: Mutex<Numbers>,
-    /// Notified when a write finishes while a thread is waiting.
-    finished: Condvar,
+    /// Notified when a write commits while a thread is waiting.
+    committed: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ struct Numbers {
     last: i64,
     /// The sequence numbers of the pending writes.
     pending: BTreeSet<i64>,
-    /// The number of threads that are waiting for a write to finish.
+    /// The number of threads that are waiting for a write to commit.
     waiting: usize,
 }
 
@@ -46,7 +46,7 @@ impl WriteSequence {
             writer: coordinator.writer_id(),
             coordinator,
             numbers: Mutex::default(),
-            finished: Condvar::new(),
+            committed: Condvar::new(),
         }
     }
 
@@ -75,29 +75,30 @@ impl WriteSequence {
         number
     }
 
-    /// Marks the write with this sequence number as finished, and wakes the threads that are waiting.
-    pub fn finish(&self, number: i64) {
+    /// Marks the write with this sequence number as committed, and wakes the threads that are waiting.
+    /// A write that is dropped before it is replicated must be marked too, or its number would stay pending.
+    pub fn commit(&self, number: i64) {
         let mut numbers = self.numbers.lock();
         let was_pending = numbers.pending.remove(&number);
         debug_assert!(was_pending, "a write must be finished only once");
         if numbers.waiting > 0 {
-            self.finished.notify_all();
+            self.committed.notify_all();
         }
     }
 
     /// Returns the lowest sequence number that is pending or unused. All writes with lower numbers are
-    /// finished.
+    /// committed.
     pub fn first_pending(&self) -> i64 {
         self.numbers.lock().first_pending()
     }
 
-    /// Blocks until the write with this sequence number is finished or the deadline passes. Returns true if
-    /// the write is finished.
-    pub fn wait_until_finished(&self, number: i64, deadline: impl Into<Instant>) -> bool {
+    /// Blocks until the write with this sequence number is committed or the deadline passes. Returns true if
+    /// the write is committed.
+    pub fn wait_until_committed(&self, number: i64, deadline: impl Into<Instant>) -> bool {
         let mut numbers = self.numbers.lock();
         numbers.waiting += 1;
         let is_pending = |numbers: &mut Numbers| numbers.pending.contains(&number);
-        let is_committed = wait_while(&self.finished, &mut numbers, deadline.into(), is_pending);
+        let is_committed = wait_while(&self.committed, &mut numbers, deadline.into(), is_pending);
         numbers.waiting -= 1;
         is_committed
     }
@@ -117,32 +118,32 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_unfinished_number_grows_when_its_write_is_finished() {
+    fn the_smallest_pending_number_grows_when_its_write_is_committed() {
         let sequence = sequence();
         assert_eq!(sequence.first_pending(), 1);
         let numbers = [sequence.begin(), sequence.begin(), sequence.begin()];
         assert_eq!(numbers, [1, 2, 3]);
-        sequence.finish(2);
+        sequence.commit(2);
         assert_eq!(sequence.first_pending(), 1);
-        sequence.finish(1);
+        sequence.commit(1);
         assert_eq!(sequence.first_pending(), 3);
-        sequence.finish(3);
+        sequence.commit(3);
         assert_eq!(sequence.first_pending(), 4);
     }
 
     #[test]
-    fn a_reader_waits_until_the_write_is_finished_or_the_deadline() {
+    fn a_reader_waits_until_the_write_is_committed_or_the_deadline() {
         let sequence = sequence();
         let number = sequence.begin();
-        assert!(!sequence.wait_until_finished(number, Instant::now()));
+        assert!(!sequence.wait_until_committed(number, Instant::now()));
         thread::scope(|scope| {
             let deadline = Instant::now() + Duration::from_secs(60);
             let sequence = &sequence;
-            let waiting = scope.spawn(move || sequence.wait_until_finished(number, deadline));
+            let waiting = scope.spawn(move || sequence.wait_until_committed(number, deadline));
             while sequence.numbers.lock().waiting == 0 {
                 thread::yield_now();
             }
-            sequence.finish(number);
+            sequence.commit(number);
             assert!(waiting.join().unwrap());
         });
     }

@@ -373,7 +373,7 @@ impl Lookup {
                 // the commit, may never come. Both calls name the version, so that a newer write stays
                 // pending.
                 pending.of(&coordinator).remove(sequence, version);
-                self.storage.table.finish(key, version);
+                self.storage.table.mark_committed(key, version);
                 true
             }
             Ok(false) => {

@@ -191,10 +191,10 @@ impl Coordinator {
         if !self.storage.disk().is_durable() {
             return Receipt::default();
         }
-        let mut changes = Vec::new();
+        let mut row_writes = Vec::new();
         for execution in executions.iter_mut() {
-            if let Some(change) = execution.unsaved_change() {
-                changes.push(change);
+            if let Some(row_write) = execution.unsaved_row_write() {
+                row_writes.push(row_write);
                 // The real receipt is not known yet. The loop below replaces this placeholder with it.
                 execution.appended = Appended {
                     version: execution.writes.version(),
@@ -202,7 +202,7 @@ impl Coordinator {
                 };
             }
         }
-        let receipt = self.storage.disk().append(changes);
+        let receipt = self.storage.disk().append(row_writes);
         let mut latest = Receipt::default();
         for Execution { appended, .. } in executions {
             appended.receipt = appended.receipt.min(receipt);
@@ -271,7 +271,7 @@ impl Coordinator {
     fn commit(&self, execution: Execution, own_version: i64, replies: &mut [WriteReply]) {
         let writes = &execution.writes;
         let key = writes.key();
-        // Writes go to legacy nodes before they are replicated, so a rollback must also undo the write
+        // Writes go to legacy nodes before they are replicated, so a rollback must also cancel the write
         // there. A conditional write is the exception, because its value was copied from the legacy node. A
         // client of the legacy node wrote that value, so it must stay there.
         if writes.refusal().is_some() && !writes.is_conditional() {

@@ -96,8 +96,8 @@ impl Execution {
         }
     }
 
-    /// Returns the change that stores the last write on disk, or None if that change is already queued.
-    pub fn unsaved_change(&self) -> Option<RowWrite> {
+    /// Returns the row to store on disk for the last write, or `None` if that row is already queued.
+    pub fn unsaved_row_write(&self) -> Option<RowWrite> {
         let last = self.writes.writes().last()?;
         // Compare versions, because a write that was given a new version or rolled back must be saved again.
         if self.appended.version == last.entry.version {

@@ -553,7 +553,7 @@ impl KeyWrites {
     /// Returns the ticket, which the caller must release.
     pub fn finish(self) -> WriteTicket {
         for write in &self.writes {
-            self.ticket.sequence().finish(write.sequence);
+            self.ticket.sequence().commit(write.sequence);
         }
         self.ticket
     }

@@ -104,12 +104,12 @@ impl ReplicaReceiver {
             self.view.routing().note_clients_write();
         }
 
-        let mut changes = Vec::new();
+        let mut row_writes = Vec::new();
         let mut skipped = Vec::new();
         let mut rejections = Vec::new();
         for (index, write) in writes.into_iter().enumerate() {
             if let Err(rejection) =
-                self.store_write(write, &mut pending, &mut changes, &mut skipped)
+                self.store_write(write, &mut pending, &mut row_writes, &mut skipped)
             {
                 rejections.push(Rejection {
                     index: Some(index as i32),
@@ -120,7 +120,7 @@ impl ReplicaReceiver {
         for committed in pending.commit_before(committed_before) {
             self.storage
                 .table
-                .finish(committed.key(), committed.version);
+                .mark_committed(committed.key(), committed.version);
         }
         // `forget` locks the list of every coordinator in turn, so this list must be unlocked first.
         drop(pending);
@@ -131,20 +131,20 @@ impl ReplicaReceiver {
         let is_durable = self
             .storage
             .disk()
-            .wait(self.storage.disk().append(changes));
+            .wait(self.storage.disk().append(row_writes));
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
         ReplicateResult::new(current as i64, rejections, !is_durable)
     }
 
-    /// Stores one write as pending, and adds its disk change to `changes`. If the write skips older pending
+    /// Stores one write as pending, and adds its row to `row_writes`. If the write skips older pending
     /// writes, so that they never take effect, their versions are added to `skipped`.
     fn store_write(
         &self,
         encoded: wire::Copy,
         pending: &mut PendingGuard,
-        changes: &mut Vec<RowWrite>,
+        row_writes: &mut Vec<RowWrite>,
         skipped: &mut Vec<Skipped>,
     ) -> Result<(), Box<Rejection>> {
         let (key, write) = decode_replicated(encoded)
@@ -173,11 +173,11 @@ impl ReplicaReceiver {
             self.losses.compare(&self.storage.table, key, &write.entry);
         }
 
-        // The change is built first, because the table takes ownership of the entry.
-        let mut change = None;
+        // The row is encoded first, because the table takes ownership of the entry.
+        let mut row_write = None;
         if self.storage.disk().is_durable() {
             let result = write.id.map(|id| (id, write.outcome));
-            change = Some(RowWrite::write(key, &write.entry, result));
+            row_write = Some(RowWrite::write(key, &write.entry, result));
         }
         let (applied, previous_version) = self.storage.table.swap_in_replicated(key, write.entry);
         skipped.extend(
@@ -193,12 +193,12 @@ impl ReplicaReceiver {
                 // This write only reports an unmet condition and repeats the key's current entry. It is not
                 // saved, because that would overwrite the id of the write that created the entry on disk.
                 if write.outcome.is_unmet {
-                    change = None;
+                    row_write = None;
                 }
                 !is_committed
             }
         };
-        changes.extend(change);
+        row_writes.extend(row_write);
 
         // If the primary dies, this node may be the next primary and must recognize a retry of the write.
         if write.id.is_some() {
@@ -219,7 +219,7 @@ impl ReplicaReceiver {
             // later message would commit the entry, so it is committed here.
             let was_added = pending.add(write.sequence, entry);
             if !was_added {
-                self.storage.table.finish(key, version);
+                self.storage.table.mark_committed(key, version);
             }
             // During a rebalance, this node may serve the key's reads while another node is its primary.
             self.storage.hints.on_stored(key.bytes);
@@ -243,9 +243,8 @@ impl ReplicaReceiver {
 
     /// Returns the rejection of a write that is older than the version `newer` in this node's table.
     ///
-    /// If the write is marked `must_keep`, the rejection includes this node's committed entry. A node that
-    /// replays a dead primary's write always sets this mark, and needs the entry to replace its outdated
-    /// copy.
+    /// If the write is marked `must_keep`, the rejection includes this node's committed entry. A node that replays
+    /// a dead primary's write always sets this mark, and needs the entry to replace its outdated pending write.
     fn reject_as_outdated(&self, key: Key<'_>, newer: i64, must_keep: bool) -> Box<Rejection> {
         let mut committed = None;
         if let Some(held) = self.storage.table.look_up(key)

@@ -106,7 +106,9 @@ pub(super) fn end_replay(storage: &Storage, execution: &Execution) {
     if let Some((coordinator, sequence)) = &execution.replay_of {
         // Both calls name the version, so that they do not affect a newer entry that has arrived meanwhile.
         let version = execution.writes.version();
-        storage.table.finish(execution.writes.key(), version);
+        storage
+            .table
+            .mark_committed(execution.writes.key(), version);
         let mut list = storage.pending.of(coordinator);
         list.remove(*sequence, version);
     }

@@ -65,7 +65,7 @@ pub(super) fn send_writes(
             let overhead = OVERHEAD + write.sums.len() * SUM_SIZE;
             let size = writes.key().bytes.len() + write.entry.value_len() + overhead;
             // A message names a single coordinator. After this node has rejoined as a new process, writes
-            // of the old process must not be sent under the new identity, so they get separate messages.
+            // of the old process must not be sent under the new process id, so they get separate messages.
             let coordinator = Arc::as_ptr(writes.ticket().sequence());
             ((*replica, coordinator), index, size)
         });

@@ -1,6 +1,6 @@
 //! `MemoryBudget`: decides which writes fit under `--max-memory`, and when the memory counts as full.
 //!
-//! A deletion replaces a value by a tombstone, which must stay for an hour (see `moving::sweeper`). If
+//! A deletion replaces a value by a tombstone, which must stay for an hour (see `rebalance_driver::sweeper`). If
 //! tombstones counted like values, deleting small values would free almost nothing. If they did not count at
 //! all, a client that creates and deletes keys could exhaust the host's memory. Tombstones therefore have an
 //! allowance of their own, and only the bytes beyond that allowance count towards the limit.

@@ -62,7 +62,7 @@ impl Storage {
     /// Fails if the disk's thread cannot be started, or if a directory is attached already.
     pub fn attach(&self, directory: &Directory, recovered: Table) -> Result<(), Error> {
         let (table, locks) = (self.table.clone(), self.locks.clone());
-        // The disk's thread uses this closure to notice that a change is late and could overwrite a newer row.
+        // The disk's thread uses this closure to notice that a row write is late and could overwrite a newer row.
         let newest = move |key: Key<'_>| {
             // The lock must be read before the table. A write that commits in between is in the table by then.
             // In the opposite order, the write could be missed in both places.
@@ -103,13 +103,13 @@ impl Storage {
         if let Some(recovered) = &*self.recovered.load() {
             recovered.apply(key, entry.clone());
         }
-        // The change is encoded first, because the table takes ownership of the entry.
+        // The row is encoded first, because the table takes ownership of the entry.
         let is_durable = self.disk().is_durable();
-        let change = is_durable.then(|| RowWrite::write(key, &entry, None));
+        let row_write = is_durable.then(|| RowWrite::write(key, &entry, None));
         let is_kept = self.table.apply(key, entry);
         // A key that has moved here must reach the disk too, or a power failure would lose this replica of it.
-        let change = if is_kept { change } else { None };
-        self.disk().append(change)
+        let row_write = if is_kept { row_write } else { None };
+        self.disk().append(row_write)
     }
 
     /// Returns this node's own committed entry of `key` if it is newer than `read`, and `read` otherwise.

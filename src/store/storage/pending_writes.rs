@@ -8,7 +8,7 @@
 //!
 //! - Each batch from a coordinator names a sequence number below which all its writes are committed. The
 //!   replica then removes the marks of those writes (`replication::receiver`).
-//! - A read that finds a pending write asks the coordinator and waits for the commit (`lookup`).
+//! - A read that finds a pending write asks the coordinator and waits for the commit (`replica_reads`).
 //! - If the coordinator is gone, the replica replays the write and commits it (`replication::replay`).
 
 use std::collections::BTreeMap;

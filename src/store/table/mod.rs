@@ -129,7 +129,7 @@ impl Table {
         let shared = Row::share(key, &entry);
         let (applied, _) = self.apply_row(&Row::new(key, &entry, shared.as_ref()));
         if applied == Applied::Known(false) {
-            self.finish(key, entry.version);
+            self.mark_committed(key, entry.version);
         }
         applied == Applied::Kept
     }
@@ -139,7 +139,8 @@ impl Table {
         self.swap_in_replicated(key, entry).0
     }
 
-    /// Like [`apply_replicated`](Table::apply_replicated), but also returns the key's previous version, or 0 if it had none.
+    /// Like [`apply_replicated`](Table::apply_replicated), but also returns the key's previous version, or 0 if it
+    /// had none.
     pub(crate) fn swap_in_replicated(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
         let shared = Row::share(key, &entry);
         let mut row = Row::new(key, &entry, shared.as_ref());
@@ -166,8 +167,8 @@ impl Table {
     }
 
     /// Marks the write with `version` as committed, if it is still the key's entry.
-    pub fn finish(&self, key: Key<'_>, version: i64) {
-        self.stripe(stripe_of(key)).finish(key, version);
+    pub fn mark_committed(&self, key: Key<'_>, version: i64) {
+        self.stripe(stripe_of(key)).mark_committed(key, version);
     }
 
     /// Returns the memory that the entry for `key` takes.

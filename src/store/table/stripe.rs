@@ -93,7 +93,7 @@ impl Stripe {
     }
 
     /// Marks the row of `key` as committed, if it has this version.
-    pub fn finish(&mut self, key: Key<'_>, version: i64) {
+    pub fn mark_committed(&mut self, key: Key<'_>, version: i64) {
         let (_, Some(slot)) = self.search(key) else {
             return;
         };

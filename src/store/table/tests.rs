@@ -123,18 +123,18 @@ fn a_sweep_stops_when_it_may_not_drop() {
 }
 
 #[test]
-fn a_sweep_keeps_a_copy_until_its_write_is_committed() {
+fn a_sweep_keeps_a_replicated_write_until_it_is_committed() {
     let table = Table::default();
     let key = Key::new(b"key");
     let sweep = || table.sweep(stripe_of(key), false, || true, |_, _| false);
     table.apply_replicated(key, entry(1, "value"));
     assert_eq!(sweep(), Some(0));
-    table.finish(key, 1);
+    table.mark_committed(key, 1);
     assert_eq!(sweep(), Some(1));
 }
 
 #[test]
-fn a_copy_is_unfinished_until_its_write_is_committed() {
+fn a_replicated_write_is_pending_until_it_is_committed() {
     let table = Table::default();
     let key = Key::new(b"key");
     let is_committed = || table.look_up(key).is_some_and(|held| held.is_committed);
@@ -148,9 +148,9 @@ fn a_copy_is_unfinished_until_its_write_is_committed() {
     );
     let repeated = table.apply_replicated(key, entry(2, "two"));
     assert_eq!(repeated, Applied::Known(false));
-    table.finish(key, 1);
+    table.mark_committed(key, 1);
     assert!(!is_committed(), "that was another version");
-    table.finish(key, 2);
+    table.mark_committed(key, 2);
     assert!(is_committed());
     let repeated = table.apply_replicated(key, entry(2, "two"));
     assert_eq!(repeated, Applied::Known(true));
@@ -179,7 +179,7 @@ fn a_tombstone_becomes_older_with_the_sweeps_that_count() {
 }
 
 #[test]
-fn a_copy_resumes_after_a_key_that_is_gone() {
+fn a_transfer_resumes_after_a_key_that_is_gone() {
     let table = Table::default();
     let names = ["00a0", "00B0", "00c0", "00D0"].map(|digits| format!("{digits:0<32}"));
     let keys = names.each_ref().map(|name| Key::new(name.as_bytes()));
@@ -315,7 +315,7 @@ fn a_table_agrees_with_a_map_after_any_changes() {
             table.apply(key, entry.clone());
         } else {
             table.apply_replicated(key, entry.clone());
-            table.finish(key, version - i64::from(!is_committed));
+            table.mark_committed(key, version - i64::from(!is_committed));
         }
         model.insert(
             name,

@@ -272,7 +272,7 @@ impl StoreSyncHandler for StoreHandler {
             ));
         }
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        Ok(routing.sequence().wait_until_finished(sequence, deadline))
+        Ok(routing.sequence().wait_until_committed(sequence, deadline))
     }
 
     fn handle_recall_writes(

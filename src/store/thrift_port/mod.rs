@@ -58,9 +58,9 @@ impl StoreHandler {
         let keys = counted(self.storage.table.keys(), "key");
         match self.view.routing().replicas() {
             Some(1) | None => format!("no other node holds the {keys} here"),
-            Some(copies) => {
+            Some(replicas) => {
                 format!(
-                    "{keys} will be missing one of {copies} replicas until the cluster has rebalanced"
+                    "{keys} will be missing one of {replicas} replicas until the cluster has rebalanced"
                 )
             }
         }

@@ -10,7 +10,7 @@
 //! - `admission` limits the watchers, and holds the connections for long polls between nodes.
 //! - `monitor` interrupts the long polls when the members change and when the node stops.
 //!
-//! This module calls `reading`, `partitions`, `cluster` and `storage`.
+//! This module calls `client_reads`, `partitions`, `cluster` and `storage`.
 
 mod admission;
 mod feed;

@@ -17,12 +17,12 @@ struct Slow {
 }
 
 impl Engine for Slow {
-    fn append(&self, changes: Vec<RowWrite>) -> io::Result<()> {
+    fn append(&self, row_writes: Vec<RowWrite>) -> io::Result<()> {
         let mut rows = self.rows.lock();
-        for change in changes {
-            match change.row {
-                Some(_) => rows.insert(change.key, change.version),
-                None => rows.remove(&change.key),
+        for row_write in row_writes {
+            match row_write.row {
+                Some(_) => rows.insert(row_write.key, row_write.version),
+                None => rows.remove(&row_write.key),
             };
         }
         Ok(())
@@ -61,7 +61,7 @@ fn patient_disk(engine: &Arc<Slow>, sync: SyncMode, newest: i64, patience: Durat
     Arc::new(Disk::start(engine.clone(), &path, sync, patience, newest).unwrap())
 }
 
-fn change(key: &str, version: i64) -> RowWrite {
+fn row_write(key: &str, version: i64) -> RowWrite {
     let value = Some(b"value".to_vec().into());
     RowWrite::write(Key::new(key.as_bytes()), &Entry { version, value }, None)
 }
@@ -79,10 +79,10 @@ fn what_waits_during_a_sync_shares_the_next_one() {
     let engine = Arc::new(Slow::default());
     let disk = disk(&engine, SyncMode::Always, 0);
     let gate = engine.gate.lock();
-    let first = disk.append([change("first", 1)]);
+    let first = disk.append([row_write("first", 1)]);
     until(|| engine.syncs.load(Relaxed) == 1);
     let receipts: Vec<Receipt> = (0..100)
-        .map(|n| disk.append([change(&n.to_string(), 1)]))
+        .map(|n| disk.append([row_write(&n.to_string(), 1)]))
         .collect();
     drop(gate);
     assert!(disk.wait(first) && receipts.into_iter().all(|receipt| disk.wait(receipt)));
@@ -95,7 +95,7 @@ fn nobody_continues_before_the_sync_has_ended() {
     let engine = Arc::new(Slow::default());
     let disk = disk(&engine, SyncMode::Always, 0);
     let gate = engine.gate.lock();
-    let receipt = disk.append([change("key", 1)]);
+    let receipt = disk.append([row_write("key", 1)]);
     let waits = disk.clone();
     let waiter = thread::spawn(move || waits.wait(receipt));
     until(|| engine.syncs.load(Relaxed) == 1);
@@ -109,9 +109,9 @@ fn a_failed_sync_ends_all_waits_and_is_not_repeated() {
     let engine = Arc::new(Slow::default());
     engine.fails.store(true, Relaxed);
     let disk = disk(&engine, SyncMode::Always, 0);
-    assert!(!disk.wait(disk.append([change("key", 1)])));
+    assert!(!disk.wait(disk.append([row_write("key", 1)])));
     assert!(disk.failure().is_some());
-    assert!(!disk.wait(disk.append([change("key", 2)])) && !disk.sync());
+    assert!(!disk.wait(disk.append([row_write("key", 2)])) && !disk.sync());
     disk.close();
     assert_eq!(engine.syncs.load(Relaxed), 1);
     assert_eq!(disk.failure().unwrap(), "the disk is gone");
@@ -123,7 +123,7 @@ fn a_disk_that_does_not_answer_ends_all_waits_and_the_end_does_not_wait_for_it()
     let patience = Duration::from_millis(50);
     let disk = patient_disk(&engine, SyncMode::Always, 0, patience);
     let gate = engine.gate.lock();
-    let receipt = disk.append([change("key", 1)]);
+    let receipt = disk.append([row_write("key", 1)]);
     let waits = disk.clone();
     let other = thread::spawn(move || waits.wait(receipt));
     assert!(!disk.wait(receipt) && !other.join().unwrap());
@@ -139,10 +139,10 @@ fn a_batch_waits_for_room_but_not_for_ever() {
     let engine = Arc::new(Slow::default());
     engine.is_full.store(true, Relaxed);
     let patient = disk(&engine, SyncMode::Always, 0);
-    let receipt = patient.append([change("key", 1)]);
+    let receipt = patient.append([row_write("key", 1)]);
     let hasty = patient_disk(&engine, SyncMode::Always, 0, Duration::from_millis(50));
     until(|| hasty.full().is_some());
-    assert!(!hasty.wait(hasty.append([change("other", 1)])));
+    assert!(!hasty.wait(hasty.append([row_write("other", 1)])));
     assert!(hasty.failure().unwrap().contains("completely full"));
     assert!(engine.rows.lock().is_empty());
     engine.is_full.store(false, Relaxed);
@@ -150,28 +150,28 @@ fn a_batch_waits_for_room_but_not_for_ever() {
 }
 
 #[test]
-fn an_older_change_does_not_replace_a_newer_one() {
+fn an_older_row_write_does_not_replace_a_newer_one() {
     let engine = Arc::new(Slow::default());
     let disk = disk(&engine, SyncMode::Always, 5);
     let key = Key::new(b"key");
-    for changes in [
-        vec![change("key", 6), change("key", 5)],
-        vec![change("key", 4)],
+    for row_writes in [
+        vec![row_write("key", 6), row_write("key", 5)],
+        vec![row_write("key", 4)],
         vec![RowWrite::remove(key)],
     ] {
-        assert!(disk.wait(disk.append(changes)));
+        assert!(disk.wait(disk.append(row_writes)));
         assert_eq!(engine.rows.lock().values().collect::<Vec<_>>(), [&6]);
     }
 }
 
 #[test]
-fn a_change_is_written_until_the_database_has_the_newer_entry_of_the_table() {
-    let (folder, sync) = (tempfile::tempdir().unwrap(), SyncMode::Always);
-    let engine = Arc::new(Fjall::open(&folder.path().join("rows"), sync, MEMTABLE).unwrap());
+fn a_row_is_written_until_the_database_has_the_newer_entry_of_the_table() {
+    let (directory, sync) = (tempfile::tempdir().unwrap(), SyncMode::Always);
+    let engine = Arc::new(Fjall::open(&directory.path().join("rows"), sync, MEMTABLE).unwrap());
     let newest = Box::new(|_: Key<'_>| 5);
-    let disk = Disk::start(engine.clone(), folder.path(), sync, PATIENCE, newest).unwrap();
+    let disk = Disk::start(engine.clone(), directory.path(), sync, PATIENCE, newest).unwrap();
     for (appended, expected) in [(2, 2), (3, 3), (5, 5), (4, 5)] {
-        assert!(disk.wait(disk.append([change("key", appended)])));
+        assert!(disk.wait(disk.append([row_write("key", appended)])));
         let found = Mutex::new(0);
         engine.load(&|it| *found.lock() = it.entry.version).unwrap();
         assert_eq!(found.into_inner(), expected);
@@ -184,20 +184,20 @@ fn with_an_interval_nobody_waits_for_a_sync_and_the_end_does() {
     let engine = Arc::new(Slow::default());
     let disk = disk(&engine, SyncMode::Interval, 0);
     let gate = engine.gate.lock();
-    assert!(disk.wait(disk.append([change("key", 1)])));
+    assert!(disk.wait(disk.append([row_write("key", 1)])));
     drop(gate);
     until(|| engine.syncs.load(Relaxed) == 1);
-    assert!(disk.wait(disk.append([change("key", 2)])));
+    assert!(disk.wait(disk.append([row_write("key", 2)])));
     disk.close();
     assert_eq!(engine.syncs.load(Relaxed), 2);
 }
 
 #[test]
-fn a_change_that_comes_after_the_end_is_not_acknowledged() {
+fn a_row_write_that_comes_after_the_end_is_not_acknowledged() {
     let disk = disk(&Arc::default(), SyncMode::Always, 0);
-    let before = disk.append([change("key", 1)]);
+    let before = disk.append([row_write("key", 1)]);
     disk.close();
     assert!(disk.wait(before));
-    assert!(!disk.wait(disk.append([change("key", 2)])));
+    assert!(!disk.wait(disk.append([row_write("key", 2)])));
     assert_eq!(disk.failure(), None);
 }

@@ -20,8 +20,8 @@ fn open(path: &Path, mode: SyncMode) -> Fjall {
 
 fn write(engine: &Fjall, key: u8, version: i64) {
     let value = Some(vec![key; VALUE].into());
-    let change = RowWrite::write(Key::new(&[key]), &Entry { version, value }, None);
-    engine.append(vec![change]).unwrap();
+    let row_write = RowWrite::write(Key::new(&[key]), &Entry { version, value }, None);
+    engine.append(vec![row_write]).unwrap();
 }
 
 fn remove(engine: &Fjall, key: u8) {
