@@ -2,13 +2,17 @@
 //!
 //! They are hidden aliases that keep old programs compiling. Code in this crate uses the current paths.
 
+use crate::sys::Instant;
+
 pub use super::partitions::quorum;
 pub use super::rebalance::sequence as write_sequence;
 pub use super::replication as copies;
 pub use super::replication::key_writes;
 pub use crate::protocol::primary_clocks;
+#[doc(hidden)]
 pub use crate::protocol::scan as reading;
 pub use crate::protocol::scan::{list, network_scan};
+#[doc(hidden)]
 pub use crate::protocol::{features, types, updates};
 
 /// The old name of `dedup`.
@@ -66,4 +70,19 @@ pub mod placement {
 /// The old path of `protocol::versions`.
 pub mod versions {
     pub use crate::protocol::versions::{rollback_of as undo_of, *};
+}
+
+#[doc(hidden)]
+impl write_sequence::WriteSequence {
+    pub fn finish(&self, number: i64) {
+        self.commit(number);
+    }
+
+    pub fn first_unfinished(&self) -> i64 {
+        self.first_pending()
+    }
+
+    pub fn wait_until_finished(&self, number: i64, deadline: impl Into<Instant>) -> bool {
+        self.wait_until_committed(number, deadline)
+    }
 }

@@ -29,6 +29,24 @@ use thrifty_p2p::store::{
     unfinished_copies::{Copies, Orphan, UnfinishedCopies, UnfinishedCopy},
 };
 
+// Hidden modules and items that moved to another layer after their release.
+#[allow(unused_imports)]
+use thrifty_p2p::{
+    parallel, retry,
+    store::{
+        durable::row::Change,
+        features::Feature,
+        placement::NodeId,
+        reading::network_scan::NetworkScan,
+        request::{PendingWrite, WriteRequest},
+        table::{Cursor, STRIPES, stripe_of},
+        updates::Update,
+        versions::undo_of,
+        wire::{from_copy, from_page, to_copy, to_requests},
+        writing::primary_clocks::PrimaryClocks,
+    },
+};
+
 use crate::common::run;
 
 const RELEASED: &str = include_str!("../data/released/interface.txt");
