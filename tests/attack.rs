@@ -1,4 +1,4 @@
-//! Do untrusted clients that open, fill, stall and corrupt connections harm other clients?
+//! Tests that untrusted clients cannot harm other clients by opening, filling, stalling and corrupting connections.
 //!
 //! With `ATTACK_LONG=1` the attack takes a minute, against nodes with the default limits and
 //! with more than ten thousand connections, where the host allows a process as many file

@@ -1,4 +1,4 @@
-//! Does any input make a decoder panic, hang, or exceed its memory bound?
+//! Tests that no input makes a decoder panic, hang, or exceed its memory bound.
 //!
 //! `FUZZ_INPUTS=10000000 cargo test --release --test fuzz` is the long run. `FUZZ_SEED=n` makes
 //! other inputs. `FUZZ_INPUTS` is the number of mutated inputs; the largest messages are sent in

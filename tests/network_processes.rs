@@ -1,4 +1,4 @@
-//! Do networks of real processes keep the bounds of the protocol for time and cost?
+//! Tests that clusters of real processes stay within the membership protocol's bounds on time and cost.
 //!
 //! The measured figures are printed to stderr (`--nocapture`). A change has spread when the last
 //! node has logged it. The rings are compared afterwards, because calls to all nodes take more

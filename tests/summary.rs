@@ -1,4 +1,4 @@
-//! The last lines of `cargo test`: what it has left out.
+//! Prints, at the end of `cargo test`, which tests were left out.
 
 #[path = "common/long.rs"]
 mod long;

@@ -1,7 +1,7 @@
-//! `Entered`: a thread of the test in a network namespace.
+//! `Entered`: keeps a test thread inside a network namespace.
 //!
-//! Sockets that the thread opens meanwhile stay in the namespace, and threads and processes that it
-//! starts. Other threads of the test are where they were.
+//! Sockets that the thread opens in the meantime stay in the namespace, and so do the threads and processes
+//! that it starts. The test's other threads are not affected.
 
 use std::fs::File;
 use std::marker::PhantomData;

@@ -1,5 +1,5 @@
-//! A firewall on a test's host that rejects: it drops packets and answers for their receiver, so that
-//! a connection is refused as by a host on which no process listens. Needs root and `nft`.
+//! A rejecting firewall for a test host. It drops packets and answers in place of their receiver, so a
+//! connection is refused as if no process were listening. Needs root and `nft`.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! `Hosts`: hosts at one switch, with faults of the network between each two of them.
+//! `Hosts`: hosts connected by one switch, with controllable network faults between each pair.
 //!
 //! Each host is a network namespace with the address `10.99.0.<number + 1>`. All are joined by a
 //! [`Switch`](super::switch). One more host is that of the client: the thread that creates the

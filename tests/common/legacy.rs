@@ -1,5 +1,4 @@
-//! `LegacyNode`: a stand-in for a node of the original, on a thread of the test. `legacy_handler` has
-//! what it does.
+//! `LegacyNode`: a stand-in for a legacy node, which runs on a test thread. Its behaviour is in `legacy_handler`.
 
 use std::collections::BTreeSet;
 use std::net::{TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! `Handler`: what a node of the original does, as awkward as the original. Its sockets and pauses are
-//! simulated in a simulation, and real elsewhere. It holds no lock while it blocks.
+//! `Handler`: imitates a legacy node, including its quirks. Its sockets and pauses are simulated in the
+//! simulator, and real elsewhere. It holds no lock while it blocks.
 //!
 //! * One thread serves one connection to its end before it accepts the next. While it calls
 //!   another node, it serves nobody, and no call has a timeout.

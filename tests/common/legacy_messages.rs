@@ -1,4 +1,4 @@
-//! Messages as the original's stubs write them.
+//! Builds messages exactly as the stubs of a legacy node write them.
 
 use std::io::{self, Write};
 use std::time::Duration;

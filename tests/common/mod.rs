@@ -1,4 +1,4 @@
-//! Shared by the tests: programs as child processes, and polling for a condition.
+//! Helpers that the tests share, such as running commands as child processes and polling for a condition.
 
 #![allow(dead_code)] // No test file uses all of it.
 

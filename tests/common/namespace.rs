@@ -1,4 +1,4 @@
-//! Network namespaces, which stand for hosts of their own. Creating one needs root and `ip`.
+//! Network namespaces, each of which acts as a separate host. Creating one needs root and `ip`.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

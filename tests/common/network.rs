@@ -1,4 +1,4 @@
-//! Networks of `location` nodes as child processes: what their nodes know, and how fast a change
+//! Runs clusters of `location` nodes as child processes, inspects their members, and measures how fast a change
 //! spreads.
 
 use std::collections::BTreeSet;

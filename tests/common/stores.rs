@@ -1,4 +1,4 @@
-//! Networks of stores as child processes.
+//! Runs clusters of store nodes as child processes.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Does the checker of the example `consistency` find every fault of a store?
+//! Tests that the checker of the `consistency` example detects each kind of fault in a store.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};

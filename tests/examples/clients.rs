@@ -1,8 +1,9 @@
-//! Do clients of other Thrift implementations work with our interface and our server?
+//! Tests that clients built on other Thrift implementations work with our interface and our server.
 //!
-//! thriftpy2 (`pip install thriftpy2`, in the Python of `THRIFTY_PYTHON`), Node (`npm install thrift@0.17`, the compiler's version,
-//! in the folder of `THRIFTY_NODE`) and C++ (Debian: libthrift-dev). Each client whose tool is missing
-//! is skipped, with a message. `python.rs` has the official package for Python.
+//! The clients use thriftpy2 (`pip install thriftpy2` for the Python that `THRIFTY_PYTHON` names), Node
+//! (`npm install thrift@0.17`, the compiler's version, in the directory that `THRIFTY_NODE` names) and C++
+//! (Debian: libthrift-dev). A client whose tool is missing is skipped with a message. `python.rs` tests the
+//! official Python package.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Have all dependencies a compatible licence, and do they build with the stated Rust version?
+//! Tests that every dependency has a compatible licence and supports the stated Rust version.
 //!
 //! Checks the dependencies for this machine, including those of tests, without a network. Where
 //! it is installed, `cargo deny --config .ci/deny.toml --offline check bans licenses sources`

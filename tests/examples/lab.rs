@@ -1,6 +1,6 @@
-//! Do the commands of the exercises in `examples/lab` print what is shown there?
+//! Tests that the commands in the exercises of `examples/lab` print the output shown there.
 //!
-//! Numbers differ from run to run, so each number but 0 counts as any other one.
+//! Numbers differ from run to run, so all numbers other than 0 are treated as equal.
 
 use std::path::Path;
 use std::process::{Command, Output};

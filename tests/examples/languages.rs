@@ -1,8 +1,8 @@
-//! Do the interfaces give stubs that compile in every language that the Thrift compiler knows?
+//! Tests that the Thrift interfaces produce valid stubs in other languages.
 //!
-//! A field named by a reserved word of one language breaks that language's stubs only. Stubs are
-//! generated for each; those whose tools are installed are compiled, checked or imported. What
-//! is skipped is named.
+//! A field whose name is a reserved word in one language breaks only that language's stubs. Stubs are generated
+//! for each language. They are then compiled, checked or imported if the language's tools are installed, and
+//! reported as skipped otherwise.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

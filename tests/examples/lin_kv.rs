@@ -1,4 +1,4 @@
-//! Does the example `lin_kv` speak the protocol of Maelstrom?
+//! Tests that the `lin_kv` example speaks Maelstrom's protocol.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Does the check for linearizability accept exactly the histories that have an order?
+//! Tests that the linearizability checker accepts exactly the histories that have a valid order.
 
 use std::time::Instant;
 

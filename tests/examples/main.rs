@@ -1,4 +1,4 @@
-//! Do the examples, the packages and clients in other languages work?
+//! Tests the examples, the packages, and clients in other languages.
 
 #[macro_use]
 #[path = "../common/long.rs"]

@@ -1,4 +1,4 @@
-//! Do the packages, the archive and the entry point of the container contain and do what they should?
+//! Tests the contents and behaviour of the packages, the archive and the container's entry point.
 
 use std::env::consts::ARCH;
 use std::fs::Permissions;

@@ -1,4 +1,4 @@
-//! Do a client and a service in another language work with our interface, and do the examples?
+//! Tests the Python client, service and examples against our nodes.
 //!
 //! The tests are skipped, with a message, without the Thrift compiler or a Python that has the
 //! package `thrift`. `THRIFTY_PYTHON` names the Python to use.

@@ -1,4 +1,4 @@
-//! Do the examples do what the guide says?
+//! Tests that the Rust examples behave as the guide describes.
 
 use std::process::{Command, Output};
 

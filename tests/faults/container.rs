@@ -1,4 +1,4 @@
-//! Does a program work in a container: as its first process, and with peers whose names resolve later?
+//! Tests the commands under container conditions: as process 1, and with peers whose names do not resolve yet.
 //!
 //! Needs root, `unshare` and `ip`.
 

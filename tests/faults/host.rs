@@ -1,5 +1,5 @@
-//! Does a node continue and recover when its host fails it: without file descriptors, threads or
-//! space for its log, on a machine that sleeps, with a name server that does not reply?
+//! Tests that a node survives and recovers from faults of its host: running out of file descriptors, threads or
+//! log space, a machine that sleeps, and a name server that does not reply.
 //!
 //! With `FAULTS_LONG=1` the machine sleeps for a minute. Wrong clocks are in `tests/store/clocks.rs`.
 

@@ -1,4 +1,4 @@
-//! Does bad input give its sender a clear error, and harm no one else?
+//! Tests that bad input gives its sender a clear error and harms no one else.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Does a node withstand bad input and a host that fails it?
+//! Tests that a node withstands bad input and faults of its host.
 
 #[macro_use]
 #[path = "../common/long.rs"]

@@ -1,4 +1,4 @@
-//! Does a node serve calls, and end, while nobody reads its stderr?
+//! Tests that a node can serve calls and exit while nobody reads its stderr.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Does bad input give a store's client a clear error, and leave the store unharmed?
+//! Tests that bad input gives a store's client a clear error and leaves the store unharmed.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{Read, Write};

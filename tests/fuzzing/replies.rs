@@ -1,5 +1,4 @@
-//! Targets that decode replies: what clients and nodes do with them, in memory or over a
-//! connection.
+//! Targets that decode and process replies as clients and nodes do, in memory or over a connection.
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener};

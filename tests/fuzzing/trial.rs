@@ -1,4 +1,4 @@
-//! `trial`: does a decoder panic at one input, or take too much time or memory?
+//! `trial`: runs a decoder on one input, and detects panics and excessive use of time or memory.
 
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};

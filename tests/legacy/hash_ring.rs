@@ -1,4 +1,4 @@
-//! Is the ring equal to the original's, point for point?
+//! Tests that our ring has exactly the same points as the original's.
 //!
 //! The vectors were recorded from the original. `RING_VECTORS` names a folder with other vectors
 //! of the same format.

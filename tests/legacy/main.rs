@@ -1,4 +1,4 @@
-//! Do nodes of the original and ours form one network and one store?
+//! Tests that legacy nodes and our nodes form one cluster and one store.
 
 #[macro_use]
 #[path = "../common/long.rs"]

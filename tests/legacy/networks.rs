@@ -1,4 +1,4 @@
-//! Do legacy nodes and ours form one network?
+//! Tests that legacy nodes and our nodes form one cluster.
 
 use crate::common::legacy::{LegacyNode, wait_for_rings};
 use crate::common::network::{have_one_digest, spawn_joiner, start_bootstrap};

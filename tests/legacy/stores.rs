@@ -1,4 +1,4 @@
-//! Do legacy stores and ours share their keys?
+//! Tests that legacy store nodes and our store nodes share their keys.
 
 use std::time::{Duration, Instant};
 

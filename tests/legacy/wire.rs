@@ -1,4 +1,4 @@
-//! Are the bytes on the wire equal to those of the original, in both directions?
+//! Tests that our requests and replies match the original's byte for byte.
 //!
 //! `data/wire.tsv` was recorded from the original's own stubs: what a client sends and what a
 //! node replies, with strict and with old headers.

@@ -1,4 +1,4 @@
-//! Do processes with `--on-split stop` agree on their members? The simulator has many more such cases.
+//! Tests that real processes with `--on-split stop` agree on the members. The simulator covers many more cases.
 
 #![cfg(target_os = "linux")]
 

@@ -1,7 +1,7 @@
-//! What becomes of a store when firewalls reject, so that calls fail as if processes had ended?
+//! Tests a store behind rejecting firewalls, which make calls fail as if the processes had exited.
 //!
-//! The hosts are network namespaces (see `common::hosts`) with a firewall each. Where one of both is
-//! missing, the tests are skipped with a message.
+//! The hosts are network namespaces (see `common::hosts`), each with a firewall. If namespaces or firewalls are
+//! unavailable, the tests are skipped with a message.
 
 #![cfg(target_os = "linux")]
 

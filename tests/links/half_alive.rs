@@ -1,4 +1,4 @@
-//! One real process is half alive. The others must go on without it, and the store must stay linearizable.
+//! Tests that a store continues without a half-alive process, and stays linearizable.
 //!
 //! The hosts are network namespaces (see `common::hosts`). The rates before and during each fault are printed
 //! to stderr (`--nocapture`). The simulator checks the promised times, which a busy machine could miss.

@@ -1,4 +1,4 @@
-//! Does the network between the hosts of a test fail as it is told to?
+//! Tests that the network between test hosts produces the faults that a test asks for.
 //!
 //! The hosts are network namespaces (see `common::hosts`). Where they cannot be created, the tests
 //! are skipped with a message.

@@ -1,4 +1,4 @@
-//! What becomes of networks and stores whose nodes do not reach each other?
+//! Tests clusters of real processes whose nodes cannot all reach each other.
 
 #[macro_use]
 #[path = "../common/long.rs"]

@@ -1,4 +1,4 @@
-//! What becomes of a store in a split?
+//! Tests a store during and after a network partition.
 //!
 //! The hosts are network namespaces (see `common::hosts`). Where they cannot be created, the tests
 //! are skipped with a message.

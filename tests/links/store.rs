@@ -1,4 +1,4 @@
-//! Does a store work whose nodes are on hosts of their own?
+//! Tests a store whose nodes run on separate hosts.
 //!
 //! The hosts are network namespaces (see `common::hosts`). Where they cannot be created, the tests
 //! are skipped with a message. `STORE_LONG=1` runs many more rounds, with tighter bounds for stalls.

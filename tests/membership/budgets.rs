@@ -1,5 +1,5 @@
-//! The time and the number of calls that the membership core takes for a change, and the bytes that
-//! it sends without one: limits for 10, 100 and 1000 nodes, in the simulator.
+//! Tests the cost of the membership core in simulated clusters of 10, 100 and 1000 nodes: the time and the
+//! number of calls that a change takes, and the bytes sent while nothing changes.
 //!
 //! `-- --nocapture` prints the measurements.
 

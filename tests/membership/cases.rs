@@ -1,4 +1,4 @@
-//! Single cases of the membership core in the simulator: seeds, legacy nodes, candidates, leaving,
+//! Tests the membership core in specific simulated situations: seeds, legacy nodes, candidates, leaving,
 //! pauses, and wrong clocks.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Does the membership core keep its promises? It runs in one process, without sockets and clocks.
+//! Tests the membership and consensus protocols in one process, without sockets or clocks.
 
 #[macro_use]
 #[path = "../common/long.rs"]

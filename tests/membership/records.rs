@@ -1,4 +1,4 @@
-//! Records, tables and gossip: merges that do not depend on the order, refutation, and limits.
+//! Tests member records, tables and gossip: merging in any order, refutation, and limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

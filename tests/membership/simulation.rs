@@ -1,4 +1,4 @@
-//! The membership core under all kinds of faults, in seeded simulations.
+//! Tests the membership core under random faults, in seeded simulations.
 //!
 //! `MEMBERSHIP_SEEDS=2000` runs that many seeds. `MEMBERSHIP_SEED=17` repeats one and prints what
 //! happens in it.

@@ -1,5 +1,5 @@
-//! The events of a network, for those who follow it: in order, once each, resumed by a number, with gaps
-//! told, and bounded.
+//! Tests a cluster's event stream. Followers get each event once and in order, can resume from an event number,
+//! and are told about gaps. The number of stored events is bounded.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! Does a node show its network, its metrics and its health by HTTP, and nothing else?
+//! Tests that a node's HTTP port shows its cluster, its metrics and its health, and nothing else.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

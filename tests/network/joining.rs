@@ -1,4 +1,4 @@
-//! Whom does a node join, and whom does it not?
+//! Tests which peers a node is willing to join.
 
 use std::net::TcpListener;
 use std::process::Output;

@@ -1,4 +1,4 @@
-//! Does a node without TLS accept `die()` and `debug()` only from its own machine?
+//! Tests that a node without TLS accepts `die()` and `debug()` only from its own machine.
 //!
 //! Needs root and `ip` for network namespaces, which stand for two machines.
 

@@ -1,4 +1,4 @@
-//! Does `locatekeys` give every key to its owner, and to the next one when that dies?
+//! Tests that `locatekeys` assigns every key to its owner, and to the next node when the owner dies.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Does `locationstatus` show the members of a network and whether they agree?
+//! Tests that `locationstatus` shows the members of a cluster and whether they agree.
 
 use crate::common::isolation::isolated_test;
 use crate::common::network::{all_agree, free_port, start_network};

@@ -1,4 +1,4 @@
-//! Do nodes find, follow and trust each other, and show what they know?
+//! Tests how nodes join a cluster, follow its changes, authenticate each other and report their status.
 
 #[macro_use]
 #[path = "../common/long.rs"]

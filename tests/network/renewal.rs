@@ -1,4 +1,4 @@
-//! Do running nodes and clients pick up renewed certificates, and warn before a certificate expires?
+//! Tests that running nodes and clients pick up renewed certificates, and warn before a certificate expires.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Do ten nodes that one process runs with the library form one network?
+//! Tests that ten nodes, started through the library in one process, form one cluster.
 
 use std::thread::{self, JoinHandle};
 

@@ -1,4 +1,4 @@
-//! Does a network under TLS accept only programs with a certificate of its CA?
+//! Tests that a cluster with TLS accepts only nodes and clients that have a certificate from its CA.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-//! Tags of nodes: are they seen everywhere, are bad ones refused, and does a store spread the copies of
-//! a key over zones?
+//! Tests that a node's tags reach every member, that invalid tags are refused, and that a store spreads the
+//! replicas of a key over zones.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

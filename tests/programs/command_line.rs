@@ -1,4 +1,4 @@
-//! Do the programs handle files, closed streams, timeouts and logs as their `--help` says?
+//! Tests that the commands handle files, closed streams, timeouts and logs as their `--help` describes.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

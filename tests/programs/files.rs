@@ -1,4 +1,4 @@
-//! Do the programs take files as people have them, and what other programs print?
+//! Tests that the commands accept common file formats and each other's output.
 
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;

@@ -1,4 +1,4 @@
-//! Does what a new user tries in the first hour work as the README and `--help` say?
+//! Tests that the things a new user tries first work as the README and `--help` describe.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

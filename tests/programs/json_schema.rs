@@ -1,4 +1,4 @@
-//! Is the JSON of the programs as its schemas in `src/guide/schema` say?
+//! Tests that the JSON output of the commands conforms to the schemas in `src/guide/schema`.
 
 use crate::common::{NodeProcess, run};
 use serde_json::{Value, json};

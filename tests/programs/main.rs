@@ -1,4 +1,4 @@
-//! Do the programs do what their help, the README and the guide say?
+//! Tests that the commands behave as their help, the README and the guide describe.
 
 #[macro_use]
 #[path = "../common/long.rs"]

@@ -1,4 +1,4 @@
-//! Are small mistakes in options and variables forgiven, or named?
+//! Tests that small mistakes in options and environment variables are either tolerated or explained.
 
 use crate::common::namespace::Namespace;
 use crate::common::{NodeProcess, skip};

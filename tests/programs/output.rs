@@ -1,4 +1,4 @@
-//! Do the programs print and exit as their `--help` says?
+//! Tests that the output and exit statuses of the commands match their `--help`.
 
 use std::io::Write;
 use std::process::Output;

@@ -1,4 +1,4 @@
-//! Does the page of a node show in a real browser what happens in the network?
+//! Tests, in a real browser, that a node's web page shows what happens in the cluster.
 //!
 //! Drives Chromium (Debian: `chromium`) by `page/browser.py`, which needs the Python package
 //! `websocket-client` (`THRIFTY_PYTHON` names the Python). Skipped, with a message, without them.

@@ -1,4 +1,4 @@
-//! Does Ctrl-C stop the script that runs a command, after the command has cleaned up?
+//! Tests that Ctrl-C lets a command clean up, and then stops the script that runs the command.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;

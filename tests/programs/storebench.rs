@@ -1,4 +1,4 @@
-//! Does the load generator measure what it says, and print what its figures need?
+//! Tests that `storebench` runs the requested workload, and prints its settings together with the results.
 
 use std::net::TcpStream;
 use std::process::{Child, Command, Output, Stdio};

@@ -1,4 +1,4 @@
-//! Does `storelock` run its command only while it holds the lock?
+//! Tests that `storelock` runs its command only while it holds the lock.
 
 use crate::shell::Shell;
 

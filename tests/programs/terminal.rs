@@ -1,4 +1,4 @@
-//! Do the programs show on a terminal what they are asked to, and leave it as it was?
+//! Tests what the commands display on a terminal, and that they restore the terminal afterwards.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};

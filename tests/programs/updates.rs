@@ -1,4 +1,4 @@
-//! Does `storeput` increment counters, renew values and keep their expiry?
+//! Tests that `storeput` can increment a counter, renew a value, and keep a value's expiry.
 
 use crate::shell::Shell;
 

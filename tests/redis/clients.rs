@@ -1,5 +1,5 @@
-//! Real clients with their default settings. `THRIFTY_PYTHON` names a Python with `redis` and `django`, and
-//! `THRIFTY_NODE` a directory in which npm has installed `ioredis` and `redis`.
+//! Tests the Redis port with real clients in their default settings. `THRIFTY_PYTHON` names a Python with
+//! `redis` and `django`, and `THRIFTY_NODE` a directory in which npm has installed `ioredis` and `redis`.
 
 use std::env;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! What a comparison with a single Redis server cannot show.
+//! Tests the Redis behaviour that `differential` cannot compare with a single Redis server, such as calls to
+//! several nodes, concurrent transactions and unsupported commands.
 
 use std::collections::BTreeSet;
 use std::thread;

@@ -1,4 +1,4 @@
-//! Does the Redis port behave like Redis, and does it keep the store's promises?
+//! Tests that the Redis port behaves like Redis and keeps the store's guarantees.
 
 #[macro_use]
 #[path = "../common/long.rs"]

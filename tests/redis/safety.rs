@@ -1,4 +1,4 @@
-//! The password, TLS and the limits of the port.
+//! Tests the Redis port's password, TLS and limits.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Are all released options, exit statuses, JSON fields and Thrift definitions still there?
+//! Tests that all released options, exit statuses, JSON fields and Thrift definitions still exist.
 //!
 //! `interface.txt` lists them as the functions here read them from each release's `--help`, schemas and
 //! `thrift/`. No line is ever removed. Other tests compare the programs with their help and schemas.

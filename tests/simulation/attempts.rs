@@ -1,4 +1,5 @@
-//! Single attempts of writes, for batches and repetitions that our clients make only by chance.
+//! Sends individual write attempts, so that a scenario can force batches and retries that our clients produce
+//! only by chance.
 
 use thrifty_p2p::diststore::{TStoreSyncClient, Write, WriteId, WriteResult};
 

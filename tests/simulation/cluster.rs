@@ -1,4 +1,4 @@
-//! `Cluster`: hosts that run `storeserver`, and what can happen to them.
+//! `Cluster`: simulated hosts that run `storeserver`, and the faults that a scenario can inject into them.
 
 use std::collections::BTreeMap;
 use std::fs;

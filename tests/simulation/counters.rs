@@ -1,4 +1,4 @@
-//! `Counters`: the increments of all clients, and whether they are linearizable and counted once.
+//! `Counters`: records the increments of all clients, and checks that they are linearizable and counted once.
 //!
 //! Each increment of a counter adds its own power of four. Any number that a client is told therefore shows
 //! which increments have taken effect, and how often. The calls are linearizable if these sets grow in one

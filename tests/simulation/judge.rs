@@ -1,5 +1,5 @@
-//! `Judge`: the calls of all clients, and whether their answers keep the promises. It knows nothing of
-//! how the store works.
+//! `Judge`: records the calls of all clients, and checks the replies against the store's guarantees. It knows
+//! nothing about how the store works.
 //!
 //! * The calls of each key are linearizable. So nothing acknowledged is lost, and no write runs twice.
 //! * A write that was refused without a doubt, or whose condition was not met, is never read.

@@ -1,4 +1,4 @@
-//! `Lockers`: clients that contend for one lock, and the judge of what they were promised.
+//! `Lockers`: clients that contend for one lock, and a check of the lock's guarantees.
 //!
 //! * The times in which two holders may rely on the lock never overlap.
 //! * Each holder's token is larger than the token of the holder before it.

@@ -1,4 +1,4 @@
-//! Whole nodes and clients, as they ship, in a scenario that follows from a seed.
+//! The simulator, which runs unmodified nodes and clients in scenarios that a seed makes repeatable.
 //!
 //! | module | what it is |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! `Rows`: the rows of a data directory in memory, in the place of the database, which is slow to open.
+//! `Rows`: keeps the rows of a data directory in memory. It replaces the database, which is slow to open.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,5 +1,5 @@
-//! `Scene`: a network, one key with a value, and single calls: for orders of events that hardly come by
-//! chance. The seed chooses the key, and so which node has which role.
+//! `Scene`: a cluster with one key, on which a scenario makes individual calls to force an order of events that
+//! rarely occurs by chance. The seed chooses the key, and therefore the role of each node.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The story of a run: what the scenario did and what the nodes logged, by virtual time and host.
+//! Prints the story of a run: the scenario's actions and the nodes' log lines, each with its virtual time and host.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

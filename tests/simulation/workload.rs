@@ -1,4 +1,4 @@
-//! `Workload`: clients of both kinds that make every kind of call, on few keys, before a judge.
+//! `Workload`: clients of both kinds that make every kind of call on a few keys, while a `Judge` checks the replies.
 //!
 //! Calls cost real time and quiet seconds hardly any. So the clients are slow, except when the scenario is
 //! about to do something and while nodes tell each other of a rebalance.

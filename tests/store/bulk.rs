@@ -1,4 +1,4 @@
-//! Do `storeload` and `storedump` copy any pairs unchanged, also while a node is killed?
+//! Tests that `storeload` and `storedump` transfer arbitrary keys and values unchanged, even while a node is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

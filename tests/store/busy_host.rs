@@ -1,4 +1,4 @@
-//! Does a load reach its end on a host that leaves the nodes little processor time?
+//! Tests that `storeload` completes on a host that gives the nodes little processor time.
 
 use std::process::{Child, Command, Stdio};
 use std::thread;

@@ -1,4 +1,4 @@
-//! Does a store of real processes keep its values when wall clocks are wrong, step, or a machine sleeps?
+//! Tests that a store of real processes keeps its values when wall clocks are wrong or jump, or a machine sleeps.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

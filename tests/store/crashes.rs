@@ -1,4 +1,4 @@
-//! Does a store of real processes keep every acknowledged write while nodes are killed and hang?
+//! Tests that a store of real processes keeps every acknowledged write while nodes are killed or hang.
 //!
 //! `STORE_LONG=1` runs many more rounds, with tighter bounds for stalls.
 

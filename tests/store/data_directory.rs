@@ -1,4 +1,4 @@
-//! What does a node do with a data directory that is not its own, or damaged?
+//! Tests how a node handles a data directory that is damaged or is not its own.
 //!
 //! With `STORE_LONG=1` many more bits are flipped.
 

@@ -1,4 +1,4 @@
-//! Do nodes with a data directory come back with what was acknowledged, and with nothing else?
+//! Tests that nodes restart from their data directories with exactly the data that was acknowledged.
 //!
 //! With `STORE_LONG=1` there are many more rounds.
 

@@ -1,4 +1,4 @@
-//! Do real files and the programs keep the time at which a value expires? The simulator has the other cases.
+//! Tests that real files and the commands preserve a value's expiry time. The simulator covers the other cases.
 
 use std::thread;
 use std::time::{Duration, Instant};

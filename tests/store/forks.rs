@@ -1,4 +1,4 @@
-//! Do the clients of a process that forks go on in its children too, and lose no acknowledged write?
+//! Tests that clients keep working in the children of a process that forks, and lose no acknowledged write.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, exit};

@@ -1,4 +1,4 @@
-//! Does a node outlast a full disk, whoever fills it, and go on when there is room?
+//! Tests that a node survives a full disk, whichever process fills it, and recovers when space is freed.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! Do nodes join a store of real processes without a failed call or a lost write?
+//! Tests that nodes join a store of real processes without a failed call or a lost write.
 //!
 //! `STORE_LONG=1` runs many more rounds, with tighter bounds for stalls.
 

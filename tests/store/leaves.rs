@@ -1,4 +1,4 @@
-//! Does a real signal end a node that is leaving? The simulator has the other cases of a leave.
+//! Tests that a second signal stops a real process that is leaving. The simulator covers the other cases of leaving.
 
 use std::os::unix::process::ExitStatusExt;
 

@@ -1,4 +1,4 @@
-//! Does a listing have each key exactly once and in order, also while a node hangs?
+//! Tests that a listing contains each key exactly once and in order, even while a node hangs.
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -1,4 +1,4 @@
-//! Does a store of real processes keep its promises?
+//! Tests the store's guarantees with real processes.
 
 #[macro_use]
 #[path = "../common/long.rs"]

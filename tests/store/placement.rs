@@ -1,4 +1,4 @@
-//! Do the copies of a key go to distinct zones, and is nothing else changed by zones?
+//! Tests that the replicas of a key are placed in distinct zones, and that zones change nothing else.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Is everything that was acknowledged on disk after a power cut, at whatever moment it comes?
+//! Tests that every acknowledged write is on disk after a power cut at any moment.
 //!
 //! A process keeps entries in a data directory, in several lives that end by a kill, while strace
 //! records its changes of files and its syncs. For each of many moments the directory is built as a

@@ -1,5 +1,5 @@
-//! Does a client that calls each key's primary read what any node would return, for keys and
-//! values of any size, shared by threads, while nodes join and fail?
+//! Tests that `RingClient`, which calls each key's primary directly, reads what any node would return. The
+//! tests cover keys and values of any size, a client shared by threads, and nodes that join and fail.
 
 use std::sync::Arc;
 use std::thread;

@@ -1,5 +1,4 @@
-//! Does a store return the values that were written, at every node, and hold them where the ring
-//! says?
+//! Tests that every node returns the values that were written, and that each value is stored where the ring places it.
 
 use crate::common::load::{bytes, machine};
 use crate::common::stores::{Stores, stats};

@@ -1,4 +1,4 @@
-"""Does `Store` go on when nodes and connections fail, or tell why it cannot?"""
+"""Tests that `Store` keeps working when nodes and connections fail, or reports why it cannot."""
 
 from __future__ import annotations
 

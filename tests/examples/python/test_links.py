@@ -1,4 +1,4 @@
-"""The client behind a forwarded port, on a slow link, and with a name that has several addresses."""
+"""Tests the client behind a forwarded port, on a slow link, and with a name that has several addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Does `Store` do what the guide says, while all nodes are up?"""
+"""Tests that `Store` behaves as the guide describes while all nodes are up."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Does a client follow the renewal of its certificate, and accept the CAs that the nodes accept?"""
+"""Tests that a client picks up a renewed certificate, and accepts the same CAs as the nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Is all work spread, and taken over when a node dies?"""
+"""Tests that all work is shared among the nodes, and is taken over when a node dies."""
 
 from __future__ import annotations
 

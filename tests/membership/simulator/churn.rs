@@ -1,4 +1,4 @@
-//! A run of random faults, then a time without: do all nodes agree in the end?
+//! Injects random faults, waits for a quiet period, and then checks that all nodes agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What will happen in the simulation, ordered by time.
+//! The queue of the simulation's future events, ordered by time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

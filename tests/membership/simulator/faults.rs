@@ -1,4 +1,4 @@
-//! What a test does to a host: crashes, pauses, leaves, wrong clocks, and false messages.
+//! The faults that a test can inject into a host: crashes, pauses, leaves, wrong clocks, and false messages.
 
 use std::time::Duration;
 

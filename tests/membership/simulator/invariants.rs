@@ -1,4 +1,4 @@
-//! What must hold after every step, under any faults.
+//! The invariants that must hold after every step, under any faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

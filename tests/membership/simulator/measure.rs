@@ -1,4 +1,4 @@
-//! Measuring: what a test can observe.
+//! The queries and measurements through which a test observes the simulation.
 
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::{Member, Membership, Status};

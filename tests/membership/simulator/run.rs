@@ -1,4 +1,4 @@
-//! Running: the time advances from event to event, and nodes act on them.
+//! The main loop, which advances the time from event to event and lets the nodes handle each event.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `SystemCalls`: what the library sees of the simulated kernel.
+//! `SystemCalls`: the interface through which the library calls the simulated kernel.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! Numbers and times that follow from the seed.
+//! Random numbers and durations, derived from the seed.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! `Disk`: what a host has synced of its data directory, and what a power cut leaves of the rest.
+//! `Disk`: tracks which parts of a host's data directory are synced, and decides how much of the rest survives
+//! a power cut.
 //!
 //! The files are real ones, and stand for the kernel's cache. A sync copies a file, or the names in the
 //! directory. A power cut writes the files again, from these copies and from parts of what came later.

@@ -1,5 +1,5 @@
-//! The simulated kernel of all hosts: processes, threads, clocks, disks and a network, from one seed. It
-//! knows nothing of the store. This file has what a scenario can do with it.
+//! The simulated kernel of all hosts: processes, threads, clocks, disks and a network, all driven by one seed.
+//! It knows nothing about the store. This file contains the functions that scenarios call.
 
 mod calls;
 mod chance;

@@ -1,4 +1,4 @@
-//! `Scheduler`: which thread runs next, and what time it is then.
+//! `Scheduler`: chooses the next thread to run, and advances the virtual time.
 //!
 //! One thread runs at a time. When it blocks, the seed chooses among those that are ready. When none
 //! is, the time jumps to the next timer.

@@ -1,4 +1,4 @@
-//! `State`: all that the simulated kernel knows, and how one thread lets the next one run.
+//! `State`: the state of the simulated kernel, and the switch from one thread to the next.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

@@ -1,4 +1,4 @@
-//! Clients leave a node that hangs or does not serve, and stay with a node that is merely slow.
+//! Tests that clients leave a node that hangs or does not serve, and stay with a node that is merely slow.
 
 use std::time::Duration;
 

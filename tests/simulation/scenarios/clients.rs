@@ -1,4 +1,4 @@
-//! What clients do and say when nodes hang, are late, or belong to another network.
+//! Tests what clients do and report when nodes hang, reply late, or belong to another cluster.
 
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::error::Error;

@@ -1,4 +1,4 @@
-//! Wall clocks that are wrong or step, at every role, and machines that sleep.
+//! Tests wall clocks that are wrong or jump, in every role, and machines that sleep.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A node that returns with its data directory compares its keys with the keys of the other replicas.
+//! Tests how a node that returns with its data directory compares its keys with those of the other replicas.
 
 use log::info;
 use thrifty_p2p::client::RingClient;

@@ -1,4 +1,4 @@
-//! What conditional writes are told, alone and in a batch, and when values expire.
+//! Tests the results of conditional writes, alone and in batches, and the expiry of values.
 
 use thrifty_p2p::client::Conditional;
 use thrifty_p2p::client::Conditional::{Differs, Written};

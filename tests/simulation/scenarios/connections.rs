@@ -1,4 +1,4 @@
-//! Messages that pause, buffers that fill up, single bad links, and clients that are forked.
+//! Tests stalled messages, full buffers, single faulty links, and forked clients.
 
 use std::io::{Read, Write};
 

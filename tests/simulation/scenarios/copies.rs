@@ -1,4 +1,4 @@
-//! A primary fails, or an owner does not reply, between the copies of one write.
+//! Tests writes whose primary fails, or whose replica does not reply, in the middle of replication.
 
 use crate::cluster::client;
 use crate::judge::Judge;

@@ -1,4 +1,4 @@
-//! Directories with the real database, whose journal a power cut tears.
+//! Tests data directories with the real database, including power cuts that tear its journal.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! What a data directory saves about its node, and when.
+//! Tests what a data directory saves about its node, and when.
 
 use std::fs;
 

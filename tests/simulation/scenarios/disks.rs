@@ -1,4 +1,4 @@
-//! Nodes return with their data directories.
+//! Tests nodes that restart from their data directories.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! How a node ends, and what it says: at a first and a second signal, as the last one, or when it cannot join.
+//! Tests how a node exits and what it reports: after one or two signals, as the last member, and when it cannot join.
 
 use crate::cluster::{Cluster, location};
 use crate::kernel::{Health, Host, Link, any, ms, sleep, up_to};

@@ -1,4 +1,4 @@
-//! Dumps, listings and loads.
+//! Tests dumps, listings and loads, including during a rebalance and on a slow store.
 
 use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::bulk::{dump, load};

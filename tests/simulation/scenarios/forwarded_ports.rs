@@ -1,4 +1,4 @@
-//! A client reaches its peer, but not the addresses that the members advertise.
+//! Tests clients that can reach their peer, but not the addresses that the members advertise.
 
 use std::io::{self, Write};
 use std::net::Shutdown;

@@ -1,4 +1,4 @@
-//! Nodes find each other, form one network with the right ones, and remember those that are down.
+//! Tests that nodes find each other, form one cluster with the right peers, and remember members that are down.
 
 use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 

@@ -1,4 +1,4 @@
-//! A disk that fills up, at the primary of some keys and a replica of the others.
+//! Tests a full disk on a node that is the primary of some keys and a replica of the others.
 
 use crate::cluster::{Cluster, client, stats};
 use crate::judge::Judge;

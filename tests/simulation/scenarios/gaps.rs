@@ -1,4 +1,5 @@
-//! All replicas of a key are lost at once. The key must not count as missing while one of them may bring it back.
+//! Tests the loss of all replicas of a key at once. The key must not count as missing while a replica may still
+//! bring it back.
 
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::TStoreSyncClient;

@@ -1,4 +1,5 @@
-//! One node runs, but its peers cannot use it. The others must go on without it, and must remove nobody else.
+//! Tests a node that runs although its peers cannot use it. The peers must continue without it, and must remove
+//! no other member.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,4 +1,4 @@
-//! Data directories are copied, and two processes claim to be one node.
+//! Tests copied data directories, which let two processes claim to be the same node.
 
 use thrifty_p2p::locator::TLocatorSyncClient;
 

@@ -1,4 +1,5 @@
-//! `--on-split stop`: a node stops before the others go on without it, and all decide the same.
+//! Tests leases and consensus under `--on-split stop`. A node must stop serving before the others continue
+//! without it, and all members must reach the same decision.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Writes beyond a limit are refused with a reason, and cost no value.
+//! Tests that a write that exceeds a limit is refused with a reason, and that no stored value is lost.
 
 use std::fmt::Debug;
 

@@ -1,4 +1,4 @@
-//! The holder of a lock crashes, sleeps or is cut off, and the nodes of the lock are slow or fail.
+//! Tests locks whose holder crashes, sleeps or is cut off, and locks whose replicas are slow or fail.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Networks of our nodes and the original's, in which one thing happens after another. Then every node
+//! Tests clusters of our nodes and legacy nodes that go through one change at a time. Afterwards, every node
 //! must answer for every key.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The scenarios. Each test is one, and runs under several seeds.
+//! The scenarios. Each test is one scenario, and runs with several seeds.
 
 mod client_failover;
 mod clients;

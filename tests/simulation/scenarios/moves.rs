@@ -1,4 +1,4 @@
-//! Keys move while something else happens.
+//! Tests calls and failures that happen during a rebalance.
 
 use thrifty_p2p::client::Conditional;
 use thrifty_p2p::diststore::Phase;

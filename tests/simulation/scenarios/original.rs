@@ -1,4 +1,4 @@
-//! Our nodes beside a store of the original.
+//! Tests our nodes in a cluster with a legacy store node.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,4 +1,4 @@
-//! A node starts with a `promises` file that the rest of its cluster has forgotten.
+//! Tests a node that starts with votes in its `promises` file that the rest of its cluster has forgotten.
 
 use std::fs;
 

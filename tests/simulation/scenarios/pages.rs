@@ -1,4 +1,5 @@
-//! Pages of a move or of a listing that were made at a bad moment.
+//! Tests the pages of rebalances and listings: their cost, and their contents when they overlap a failure or a
+//! pending write.
 
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;

@@ -1,4 +1,4 @@
-//! A thread is preempted at the worst lock.
+//! Tests race conditions by preempting a thread just before it takes a chosen lock.
 
 use thrifty_p2p::diststore::{Phase, TStoreSyncClient};
 

@@ -1,8 +1,8 @@
-//! Networks of three to seven nodes under random faults, as many at once as the store promises to bear.
+//! Tests clusters of three to seven nodes under as many simultaneous random faults as the store promises to tolerate.
 //!
-//! A run is a row of episodes. Each begins in a settled network, has a few faults that overlap, and ends
-//! when all is repaired. A fault comes right after a call between nodes: between the copies of a write,
-//! or in the middle of a rebalance.
+//! A run is a series of episodes. Each begins in a settled cluster, has a few overlapping faults, and ends when
+//! all of them are repaired. A fault comes right after a call between nodes, so that it interrupts the
+//! replication of a write or a rebalance.
 //!
 //! In liveness mode, the last episode never repairs the faults of one node. The other nodes must recover
 //! anyway. `second_faults` has a liveness mode that aims its faults at the stages of a verdict.

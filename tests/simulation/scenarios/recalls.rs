@@ -1,4 +1,4 @@
-//! A node is out of service, and the members that have the writes which it missed leave or crash.
+//! Tests what happens when a node is out of service and the members that hold the writes it missed leave or crash.
 
 use std::io::{Read, Write};
 

@@ -1,4 +1,4 @@
-//! The Redis port while the cluster under it fails.
+//! Tests the Redis port during failures in the cluster.
 
 #[path = "../../redis/resp.rs"]
 mod resp;

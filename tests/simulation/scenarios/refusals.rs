@@ -1,4 +1,4 @@
-//! Every refusal has a kind, and a client can tell from it whether a write may have taken effect.
+//! Tests that every refusal has a kind, from which a client can tell whether a write may have taken effect.
 
 use thrifty_p2p::client::{RingClient, StoreClient};
 use thrifty_p2p::diststore::{self, TStoreSyncClient, Write};

@@ -1,4 +1,4 @@
-//! `--on-split stop` in clusters that are large enough to pass their leases through a relay.
+//! Tests `--on-split stop` in clusters that are large enough to pass their leases through a relay.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A primary dies between the copies of a write, and its successor writes the key before the replay arrives.
+//! Tests replays that race with new writes: a primary dies while it replicates a write, and its successor
+//! writes the key before the replay arrives.
 
 use thrifty_p2p::client::{Conditional, Versioned};
 use thrifty_p2p::diststore::{Copy, TStoreSyncClient, Write};

@@ -1,4 +1,4 @@
-//! A whole network starts again from its disks.
+//! Tests the restart of a whole cluster from its data directories.
 
 use std::fs;
 

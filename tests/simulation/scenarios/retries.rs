@@ -1,4 +1,4 @@
-//! An attempt of a write comes late, or again, when much has happened since the first one.
+//! Tests the deduplication of write attempts that arrive late, or are retried after the cluster has changed.
 
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::parallel::parallel_map;

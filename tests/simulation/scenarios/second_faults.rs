@@ -1,4 +1,4 @@
-//! Something else happens while a half-alive node is being taken out of service, or is on probation.
+//! Tests a second fault or change while a half-alive node is being taken out of service, or is on probation.
 
 use log::info;
 

@@ -1,4 +1,4 @@
-//! Calls that must be served although their node joins, leaves, or waits for another call.
+//! Tests that calls are served while their node joins, leaves, or waits for another call.
 
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;

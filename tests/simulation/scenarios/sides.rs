@@ -1,5 +1,5 @@
-//! The sides of a network partition. Once it has healed, every key holds its last acknowledged write, unless
-//! clients wrote the key on more than one side.
+//! Tests the sides of a network partition. Once the partition has healed, every key must hold its last
+//! acknowledged write, unless clients wrote the key on more than one side.
 
 use std::time::Duration;
 

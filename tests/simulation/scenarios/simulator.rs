@@ -1,4 +1,4 @@
-//! What the simulator itself promises.
+//! Tests the simulator itself: runs are repeatable, faults have their intended effect, and the judge finds violations.
 
 use std::time::Duration;
 

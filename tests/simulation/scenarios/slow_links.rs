@@ -1,4 +1,4 @@
-//! A transfer over a slow link may take long, but it must make progress.
+//! Tests transfers over slow links, which may take long but must make progress.
 
 use std::io::Write;
 

@@ -1,5 +1,5 @@
-//! `--on-split stop`: whatever the network does, nothing acknowledged is undone and no old value is read,
-//! and a healed network serves.
+//! Tests `--on-split stop` in network partitions: no acknowledged write is lost, no stale value is read, and
+//! the cluster serves again once the partition has healed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! `--on-split stop`: faults that need not stall the cluster do not, and `settled` means that a node may go.
+//! Tests that minor faults do not stall a cluster with `--on-split stop`, and that the cluster reports
+//! `settled` only when a node can safely be stopped.
 
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;

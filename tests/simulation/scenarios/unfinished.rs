@@ -1,4 +1,4 @@
-//! Writes that only some disks have when their nodes end.
+//! Tests pending writes and rollbacks that have reached only some replicas when nodes fail.
 
 use thrifty_p2p::diststore::{TStoreSyncClient, Write, WriteResult};
 

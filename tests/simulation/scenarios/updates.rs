@@ -1,4 +1,4 @@
-//! Increments, touches and writes that keep the expiry: what they do, and that they do it once.
+//! Tests the effects of increments, touches and writes that keep the expiry, and that each takes effect only once.
 
 use thrifty_p2p::client::Conditional::{Differs, Written};
 use thrifty_p2p::client::RingClient;

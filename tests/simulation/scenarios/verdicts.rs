@@ -1,5 +1,4 @@
-//! Verdicts and reports that are wrong or come too early: no node may go out of service, or serve stale keys,
-//! because of them.
+//! Tests that wrong or premature verdicts and reports neither take a node out of service nor make it serve stale keys.
 
 use thrifty_p2p::locator::TLocatorSyncClient;
 

@@ -1,4 +1,4 @@
-//! How long nodes and clients wait: in a hang, at a leave, and before a network is started.
+//! Tests how long nodes and clients wait when a node hangs, leaves, or starts without a peer.
 
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::parallel::parallel_map;

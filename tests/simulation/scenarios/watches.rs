@@ -1,4 +1,4 @@
-//! Watchers learn of changes at once, outlast faults, stay within their limits, and cost little while idle.
+//! Tests that watchers learn of changes at once, survive faults, stay within their limits, and cost little while idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,7 +1,7 @@
-//! A disk after a power cut: what was synced, and a random part of the rest.
+//! Models a disk after a power cut, which keeps everything that was synced and a random part of the rest.
 //!
-//! Of a file that was not synced since, any pages of the last writes are there, in any order. Of a
-//! directory, the first ones of the last changes.
+//! Any of a file's unsynced pages may survive, regardless of the order in which they were written. A directory
+//! keeps its unsynced changes in order, up to a random point.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;

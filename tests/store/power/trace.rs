@@ -1,4 +1,4 @@
-//! The changes of files that a process made, from a trace of its system calls by strace.
+//! Extracts the changes that a process made to files from the output of strace.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
