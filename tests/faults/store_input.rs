@@ -198,7 +198,7 @@ fn the_status_of_ten_thousand_unknown_processes_takes_no_memory() {
 }
 
 #[test]
-fn a_status_with_another_number_of_copies_does_not_stop_a_node_that_has_not_joined() {
+fn a_status_with_another_number_of_replicas_does_not_stop_a_node_that_has_not_joined() {
     let node = Node::bind(&BindOptions::at(0..=0), SERVICE).unwrap();
     let joiner = StoreHandler::new(Store::new(node, Some(2), StoreLimits::default()));
     // The node does not know any member of its network yet.
@@ -209,11 +209,11 @@ fn a_status_with_another_number_of_copies_does_not_stop_a_node_that_has_not_join
 }
 
 #[test]
-fn an_implausible_copy_is_rejected_and_not_kept() {
+fn an_implausible_replicated_write_is_rejected_and_not_kept() {
     let target = Target::start(&["--max-value", "1000"]);
     let now = target.call(|c| c.write(b"now".to_vec(), vec![])).unwrap();
     let key = Some(b"forged".to_vec());
-    let copy = |key: Option<Vec<u8>>, bytes, version| Copy {
+    let replicated_write = |key: Option<Vec<u8>>, bytes, version| Copy {
         key,
         value: Some(vec![0; bytes]),
         version: Some(version),
@@ -222,21 +222,33 @@ fn an_implausible_copy_is_rejected_and_not_kept() {
     };
     let node = target.call(|c| c.topology()).unwrap().members.unwrap();
     let forgeries = [
-        ("is not a valid version", copy(key.clone(), 5, 0)),
-        ("is not a valid version", copy(key.clone(), 5, -1)),
-        ("is not a valid version", copy(key.clone(), 5, i64::MIN)),
-        ("is not a valid version", copy(key.clone(), 5, i64::MAX)),
-        ("without a key", copy(None, 5, now)),
-        ("the value has 1001 bytes", copy(key, 1001, now)),
+        (
+            "is not a valid version",
+            replicated_write(key.clone(), 5, 0),
+        ),
+        (
+            "is not a valid version",
+            replicated_write(key.clone(), 5, -1),
+        ),
+        (
+            "is not a valid version",
+            replicated_write(key.clone(), 5, i64::MIN),
+        ),
+        (
+            "is not a valid version",
+            replicated_write(key.clone(), 5, i64::MAX),
+        ),
+        ("without a key", replicated_write(None, 5, now)),
+        ("the value has 1001 bytes", replicated_write(key, 1001, now)),
         (
             "the key has 65532 bytes",
-            copy(Some(vec![0; 65_532]), 5, now),
+            replicated_write(Some(vec![0; 65_532]), 5, now),
         ),
     ];
-    let valid = copy(Some(b"kept".to_vec()), 5, now);
+    let valid = replicated_write(Some(b"kept".to_vec()), 5, now);
     for (reason, forgery) in forgeries {
-        let copies = vec![valid.clone(), forgery];
-        let result = target.call(|c| c.replicate(node[0].clone(), copies.clone(), 0, 2));
+        let writes = vec![valid.clone(), forgery];
+        let result = target.call(|c| c.replicate(node[0].clone(), writes.clone(), 0, 2));
         let result = result.unwrap();
         let rejections = result.rejections.unwrap();
         assert_eq!(rejections.len(), 1, "the other one is kept: {rejections:?}");

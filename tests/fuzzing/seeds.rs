@@ -204,7 +204,7 @@ fn updates() -> Vec<Update> {
     ]
 }
 
-fn copy(value: Option<Vec<u8>>) -> Copy {
+fn replicated_write(value: Option<Vec<u8>>) -> Copy {
     let id = WriteId::new(1, 2, None);
     Copy::new(
         b"key".to_vec(),
@@ -343,8 +343,8 @@ fn requests() -> Vec<Seed> {
             c.write_as_primary(vec![write(value())], UNIX_MILLIS)
         }),
         request("replicate", |c| {
-            let copies = vec![copy(value()), copy(None)];
-            c.replicate(process(9902), copies, PLACEMENT_ID, 5)
+            let writes = vec![replicated_write(value()), replicated_write(None)];
+            c.replicate(process(9902), writes, PLACEMENT_ID, 5)
         }),
         request("wait_until_finished", |c| {
             c.wait_until_finished(UNIX_MILLIS, 7)

@@ -29,7 +29,7 @@ fn serves(node: &NodeProcess) -> bool {
 }
 
 #[test]
-fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is_undone() {
+fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is_lost() {
     long_test!();
     let Some(hosts) = Hosts::with_firewalls_or_skip(5) else {
         return;

@@ -60,7 +60,7 @@ fn both_sides_of_a_split_tell_of_it_refuse_what_they_cannot_know_and_count_what_
     for node in [&nodes[0], &nodes[5]] {
         wait_for_verdict(node, "split: 3 of 6 members out of reach since 20");
     }
-    // Some keys had all their copies on the other side.
+    // Some keys had all their replicas on the other side.
     let mut refused = 0;
     for number in 0..KEYS {
         match one.get(&key(number)) {
@@ -109,8 +109,8 @@ fn both_sides_of_a_split_tell_of_it_refuse_what_they_cannot_know_and_count_what_
             );
         }
     }
-    // Each key once, at one node. Missed are those whose write may have been unfinished when the
-    // split ended: the last one of each primary.
+    // Each key is counted once, at one node. The last write of each primary may be missed, because it may
+    // still have been pending when the partition healed.
     let (written, missed) = ((KEYS - KEYS / 2) as u64, 3);
     let losses = || {
         let json = run("storestatus", &["-h", nodes[5].at(), "--json"]).stdout;

@@ -173,7 +173,7 @@ fn verdict(node: &NodeProcess) -> (Option<i32>, String) {
 }
 
 #[test]
-fn the_verdict_says_over_how_many_zones_the_copies_are_spread() {
+fn the_verdict_says_over_how_many_zones_the_replicas_are_spread() {
     let mut stores = Stores::start_in_zone(2, Some(0), &["--replicas", "3"]);
     let last = |stores: &Stores| verdict(&stores.nodes[0]);
     assert_eq!(

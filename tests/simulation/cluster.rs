@@ -348,7 +348,7 @@ impl Cluster {
     }
 
     /// The promise of a settled network: so many nodes have the last write of each key.
-    pub fn assert_copies(&self, keys: &[String]) {
+    pub fn assert_replicated(&self, keys: &[String]) {
         let running = self.running();
         let replicas = stats(running[0]).unwrap().replicas.unwrap() as usize;
         let ask = |keys: &[String]| {
@@ -362,27 +362,27 @@ impl Cluster {
         };
         let first = ask(keys);
         for (nth, key) in keys.iter().enumerate() {
-            let finished = first.iter().map(|held| &held[nth]);
-            let finished = finished.filter(|copy| copy.is_finished == Some(true));
-            let Some(last) = finished.max_by_key(|copy| copy.version) else {
+            let committed = first.iter().map(|held| &held[nth]);
+            let committed = committed.filter(|held| held.is_finished == Some(true));
+            let Some(last) = committed.max_by_key(|held| held.version) else {
                 continue;
             };
             if last.bytes.is_none() && kernel::now() > TOMBSTONE_AGE {
                 continue;
             }
             let last = last.version;
-            let has_copies = |all: &[Vec<HeldCopy>], nth: usize| {
-                let copies = all.iter().filter(|held| held[nth].version >= last);
-                copies.count() >= replicas.min(running.len())
+            let is_replicated = |all: &[Vec<HeldCopy>], nth: usize| {
+                let holders = all.iter().filter(|held| held[nth].version >= last);
+                holders.count() >= replicas.min(running.len())
             };
             // It may have been written between the calls.
-            if has_copies(&first, nth) || has_copies(&ask(&keys[nth..=nth]), 0) {
+            if is_replicated(&first, nth) || is_replicated(&ask(&keys[nth..=nth]), 0) {
                 continue;
             }
             // A node can go out of service for a fault that has just been repaired.
             if !are_settled(&self.running()) {
                 self.settle();
-                return self.assert_copies(keys);
+                return self.assert_replicated(keys);
             }
             panic!(
                 "version {last:?} of {key} lacks a copy: {running:?} have {:?}",

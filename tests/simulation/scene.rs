@@ -16,8 +16,8 @@ use crate::kernel::{self, Host, Link, below, eventually, ms, wait_for_call};
 /// The host of the calls that run in the background.
 pub const CLIENT: Host = 100;
 
-/// Copies never arrive, and all other calls do.
-pub const NO_COPIES: Link = Link::DelaysCalls("replicate", ms(1_000_000));
+/// Replicated writes never arrive, and all other calls do.
+pub const NO_REPLICATION: Link = Link::DelaysCalls("replicate", ms(1_000_000));
 /// The same of the calls by which keys move.
 pub const NO_PULLS: Link = Link::DelaysCalls("pull", ms(60_000));
 
@@ -74,8 +74,8 @@ impl Scene {
         (scene, wanted)
     }
 
-    /// Writes another key of the same owners. Until then the key's last write may be unfinished as they know,
-    /// and they would bring it to new owners whether keys move as they should or not.
+    /// Writes another key of the same replicas. Until then, they may consider the key's last write pending, and
+    /// would replay it to new replicas even if the rebalance were broken.
     pub fn write_neighbor(&self, host: Host) {
         client(host).put(self.neighbor.as_bytes(), b"").unwrap();
     }
@@ -130,7 +130,7 @@ impl Scene {
         self.heal();
         self.wait_for_calls();
         self.settle();
-        self.assert_copies(&self.judge.keys());
+        self.assert_replicated(&self.judge.keys());
         for host in self.running() {
             assert!(self.read(host).is_some(), "a settled network serves reads");
         }

@@ -203,7 +203,7 @@ impl Workload {
         judge.check();
         self.0.counters.check(&clients[0]);
         self.0.lockers.check();
-        cluster.assert_copies(&judge.keys());
+        cluster.assert_replicated(&judge.keys());
     }
 
     /// Starts a client process, for which [`Workload::finish`] waits.

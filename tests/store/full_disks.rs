@@ -273,7 +273,7 @@ fn a_rebalance_waits_for_room() {
     let (node, _) = disk.node(&["--host", first.at()]);
     let keys = || stats(&node.location).and_then(|stats| stats.keys);
     eventually("it copies some", MERGED, || keys() > Some(3));
-    // The first copy that a full owner rejects in a rebalance cannot be undone.
+    // The first write that a full replica rejects in a rebalance cannot be rolled back.
     let put = |number| client.put(&key(number), b"small");
     eventually("all values are refused", SOON, || {
         (1..10).all(|number| put(number).is_err())

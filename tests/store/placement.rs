@@ -48,7 +48,7 @@ fn count<'a>(nodes: impl IntoIterator<Item = &'a ProcessId>) -> usize {
 
 proptest! {
     #[test]
-    fn copies_are_in_as_many_zones_as_there_are_and_the_primary_is_the_first_on_the_ring(
+    fn replicas_are_in_as_many_zones_as_there_are_and_the_primary_is_the_first_on_the_ring(
         nodes in nodes(), replicas in 1..6usize, name in "[a-z]{1,9}",
     ) {
         let placement = Placement::new(nodes.clone());

@@ -91,7 +91,7 @@ fn values_of_every_length_stay_equal_and_deleted_keys_stay_deleted() {
 }
 
 #[test]
-fn a_store_with_one_copy_has_each_key_at_its_owner_on_the_ring() {
+fn a_store_with_one_replica_has_each_key_at_its_owner_on_the_ring() {
     let _machine = machine();
     for size in [1, 4] {
         let stores = Stores::start(size, &["--replicas", "1"]);

@@ -28,14 +28,14 @@ class ErrorTest(Case):
     def test_the_reason_counts_only_if_a_node_sends_no_kind(self) -> None:
         store = Store(self.node("--bootstrap"))
         unknown = "the primary could not be reached in time; the write may have taken effect"
-        undone = "the owners of the key could not be reached in time; the write was undone"
+        rolled_back = "the owners of the key could not be reached in time; the write was undone"
         cases: list[tuple[list[tuple[int | None, str]], type[Error], bool]] = [
             ([(ttypes.RefusalKind.OUTCOME_UNKNOWN, "any words")], Unavailable, True),
             ([(ttypes.RefusalKind.OUT_OF_SPACE, unknown)], Refused, False),
             ([(99, "a kind of a later version")], Refused, False),
             ([(None, unknown)], Unavailable, True),
-            ([(None, undone)], Unavailable, False),
-            ([(None, "too large"), (None, undone), (None, unknown)], Unavailable, True),
+            ([(None, rolled_back)], Unavailable, False),
+            ([(None, "too large"), (None, rolled_back), (None, unknown)], Unavailable, True),
         ]
         for refusals, exception, may_have_taken_effect in cases:
             results = [ttypes.WriteResult(0, False, reason, False, kind) for kind, reason in refusals]

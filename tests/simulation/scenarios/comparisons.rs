@@ -38,7 +38,7 @@ fn a_distant_node_with_few_keys_returns_in_a_few_round_trips() {
         let time = kernel::now() - start;
         info!("the return took {time:?}");
         assert!(time < ms(4_000), "the return took {time:?}");
-        cluster.assert_copies(&keys);
+        cluster.assert_replicated(&keys);
         assert!(has_logged(3, "rebalance: received 7 keys"));
     });
 }

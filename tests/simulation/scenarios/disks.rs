@@ -48,12 +48,16 @@ fn a_node_that_missed_a_write_does_not_serve_alone_after_a_power_cut() {
 #[test]
 fn a_key_whose_owners_have_all_died_returns_with_their_disks() {
     simulate_seeds(2, |seed| {
-        let copies = [1, 3][seed as usize % 2];
-        let (mut scene, hosts) = Scene::of::<4>(&format!("--data --replicas {copies}"));
+        let replicas = [1, 3][seed as usize % 2];
+        let (mut scene, hosts) = Scene::of::<4>(&format!("--data --replicas {replicas}"));
         sleep(ms(3_000));
-        hosts[..copies].iter().for_each(|owner| scene.kill(*owner));
+        hosts[..replicas]
+            .iter()
+            .for_each(|owner| scene.kill(*owner));
         scene.settle();
-        hosts[..copies].iter().for_each(|owner| scene.start(*owner));
+        hosts[..replicas]
+            .iter()
+            .for_each(|owner| scene.start(*owner));
         scene.finish();
     });
 }

@@ -11,7 +11,7 @@ fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
     assert!(has_logged(host, words), ".{host} does not say: {words}");
 }
 
-/// The first host has the only copies of two keys. It leaves, and the second one does not get them.
+/// The first host is the only replica of two keys. It leaves, and the second one does not get them.
 fn stalled_handoff() -> (Scene, [Host; 2]) {
     let (scene, hosts @ [leaves, next]) = Scene::of("--replicas 1");
     scene.spoil(&[next], &[leaves], NO_PULLS);

@@ -91,7 +91,7 @@ fn a_load_goes_on_when_the_store_is_slower_than_a_call_may_be_and_the_last_line_
         });
         load(&ring, &(lines("first") + &lines("last")));
         assert!(now() - began > slow);
-        // The last of the late copies arrive.
+        // The last of the delayed writes reach their replicas.
         sleep(ms(10_000));
         assert_eq!(dump(&ring), lines("last"));
     });

@@ -296,8 +296,8 @@ fn a_former_replicas_copy_is_not_taken_for_the_value_while_all_replicas_are_away
         sleep(ms(1_000));
         assert!(scene.put(second));
         scene.heal();
-        let never_finished = Link::DelaysCalls("wait_until_finished", HOUR);
-        scene.spoil(&[former], &[joins], never_finished);
+        let never_committed = Link::DelaysCalls("wait_until_finished", HOUR);
+        scene.spoil(&[former], &[joins], never_committed);
         assert!(eventually(ms(90_000), || has_logged(
             joins,
             "rebalance: received"

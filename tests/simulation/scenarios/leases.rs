@@ -8,7 +8,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{self, DelaysCalls, Drops};
 use crate::kernel::{Host, any, below, ms, now, sleep, up_to, wait_for_call};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, Scene, next_call};
+use crate::scene::{NO_REPLICATION, Scene, next_call};
 use crate::workload::Workload;
 
 const STOP: &str = "--on-split stop";
@@ -61,7 +61,7 @@ fn a_removed_primary_that_returns_rolls_back_no_write_that_the_others_have_commi
     simulate(2, || {
         let (scene, [primary, next, last]) = Scene::of(STOP);
         let before = scene.read(primary);
-        scene.spoil(&[primary], &[last], NO_COPIES);
+        scene.spoil(&[primary], &[last], NO_REPLICATION);
         scene.begin(&[primary], Judge::put);
         next_call("replicate");
         sleep(ms(100));

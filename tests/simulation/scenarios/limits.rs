@@ -130,10 +130,10 @@ fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
 }
 
 #[test]
-fn a_copy_with_a_key_that_no_disk_takes_is_rejected_even_if_it_must_be_kept() {
+fn a_replicated_write_with_a_key_that_no_disk_takes_is_rejected_even_if_it_must_be_kept() {
     simulate(1, || {
         Cluster::of(2, "--data");
-        let copy = diststore::Copy {
+        let replicated_write = diststore::Copy {
             key: Some(vec![0; 65_532]),
             version: Some(1),
             must_keep: Some(true),
@@ -142,7 +142,7 @@ fn a_copy_with_a_key_that_no_disk_takes_is_rejected_even_if_it_must_be_kept() {
         let id = stats(1).unwrap().placement_id.unwrap();
         let told = call(1, |node| {
             let primary = node.topology()?.members.unwrap().pop().unwrap();
-            node.replicate(primary, vec![copy], id, 0)
+            node.replicate(primary, vec![replicated_write], id, 0)
         });
         assert!(format!("{told:?}").contains("at most 65531"), "{told:?}");
     });

@@ -184,7 +184,7 @@ fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else(
 }
 
 #[test]
-fn an_undo_reaches_the_original_unless_the_value_came_from_there() {
+fn a_rollback_reaches_the_original_unless_the_value_came_from_there() {
     simulate(1, || {
         let (scene, [theirs, ours, full]) = Scene::before_join("--data");
         let original = join_original(&scene);

@@ -9,7 +9,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Trap, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 #[test]
 fn a_last_page_from_before_the_death_of_another_source_does_not_count() {
@@ -28,7 +28,7 @@ fn a_last_page_from_before_the_death_of_another_source_does_not_count() {
 fn a_listing_shows_no_write_that_only_one_owner_has() {
     simulate_seeds(2, |seed| {
         let (scene, [dies, next, last]) = Scene::of("");
-        scene.spoil(&[dies, next], &[last], NO_COPIES);
+        scene.spoil(&[dies, next], &[last], NO_REPLICATION);
         match seed % 2 {
             0 => scene.begin(&[dies], Judge::put),
             _ => scene.begin(&[dies], Judge::delete),

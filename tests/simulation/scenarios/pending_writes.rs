@@ -9,7 +9,7 @@ use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Health, Host, eventually, ms, now, sleep};
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
+use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// Makes one attempt of writes, in one batch.
 fn are_acknowledged(host: Host, writes: &[Write]) -> bool {
@@ -44,7 +44,7 @@ fn the_writes_of_a_side_that_a_restore_has_not_waited_for_return_with_it() {
 fn a_write_that_only_the_disk_of_its_primary_had_is_not_acknowledged_to_a_retry_and_then_removed() {
     simulate(2, || {
         let (mut scene, [primary, next, last]) = Scene::of("--data");
-        scene.spoil(&[primary], &[next, last], NO_COPIES);
+        scene.spoil(&[primary], &[next, last], NO_REPLICATION);
         // A client makes one attempt for each node that it is given.
         let writer = scene.begin(&[primary, primary], Judge::put);
         next_call("replicate");
@@ -62,7 +62,7 @@ fn a_write_that_only_the_disk_of_its_primary_had_is_not_acknowledged_to_a_retry_
 }
 
 #[test]
-fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
+fn the_first_of_two_writes_that_were_rolled_back_together_is_not_acknowledged() {
     simulate_seeds(2, |seed| {
         let (scene, [dies, next, full]) = Scene::of("--data");
         scene.set_disk(full, Health::Full);
@@ -78,9 +78,9 @@ fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
         kernel::start(CLIENT, move || _ = are_acknowledged(dies, &writes));
         next_call("replicate");
         sleep(ms(200));
-        // One owner gets the undo.
+        // One replica gets the rollback.
         scene.heal();
-        scene.spoil(&[dies], &[[next, full][seed as usize % 2]], NO_COPIES);
+        scene.spoil(&[dies], &[[next, full][seed as usize % 2]], NO_REPLICATION);
         sleep(ms(500));
         scene.kill(dies);
         scene.settle();
@@ -96,7 +96,7 @@ fn the_first_of_two_writes_that_were_undone_together_is_not_acknowledged() {
     });
 }
 
-/// Makes an attempt that `full` refuses when the other owners have its copy. Returns just before that.
+/// Makes an attempt that `full` refuses after the other replicas have stored it. Returns just before the refusal.
 fn begin_refused(scene: &Scene, primary: Host, full: Host) -> [Write; 1] {
     scene.set_disk(full, Health::Full);
     sleep(ms(2_000));
@@ -110,11 +110,11 @@ fn begin_refused(scene: &Scene, primary: Host, full: Host) -> [Write; 1] {
 }
 
 #[test]
-fn a_joiner_believes_the_peers_that_know_of_an_undo() {
+fn a_joiner_believes_the_peers_that_know_of_a_rollback() {
     simulate(4, || {
         let (mut scene, [joins, primary, full, hangs]) = Scene::before_join("--data");
         let writes = begin_refused(&scene, primary, full);
-        scene.spoil(&[primary], &[hangs], NO_COPIES);
+        scene.spoil(&[primary], &[hangs], NO_REPLICATION);
         scene.stop(hangs);
         sleep(ms(4_500));
         scene.set_disk(full, Health::Good);
@@ -134,11 +134,11 @@ fn a_joiner_believes_the_peers_that_know_of_an_undo() {
 }
 
 #[test]
-fn an_undo_is_remembered_by_an_owner_that_has_a_later_write() {
+fn a_rollback_is_remembered_by_a_replica_that_has_a_later_write() {
     simulate(1, || {
         let (scene, [dies, next, last]) = Scene::of("--data");
         let writes = begin_refused(&scene, dies, next);
-        scene.spoil(&[dies], &[next], NO_COPIES);
+        scene.spoil(&[dies], &[next], NO_REPLICATION);
         sleep(ms(300));
         scene.set_disk(next, Health::Good);
         sleep(ms(500));
@@ -154,7 +154,7 @@ fn an_undo_is_remembered_by_an_owner_that_has_a_later_write() {
 }
 
 #[test]
-fn a_reader_that_was_preempted_does_not_show_a_write_whose_undo_its_node_has_missed() {
+fn a_reader_that_was_preempted_does_not_show_a_write_whose_rollback_its_node_has_missed() {
     simulate_seeds(2, |seed| {
         let (mut scene, [joins, hangs, full]) = Scene::before_join("--data");
         let reader = kernel::Trap::set(hangs, "connection", "Stripe");
@@ -169,7 +169,7 @@ fn a_reader_that_was_preempted_does_not_show_a_write_whose_undo_its_node_has_mis
         scene.start(joins);
         scene.settle();
         begin_refused(&scene, joins, full);
-        scene.spoil(&[joins], &[hangs], NO_COPIES);
+        scene.spoil(&[joins], &[hangs], NO_REPLICATION);
         scene.spoil(&[hangs], &[joins, full], NO_PULLS);
         scene.stop(hangs);
         sleep(ms(4_500));

@@ -15,7 +15,7 @@ use crate::story::has_logged;
 const PENDING: &str = "HashMap<smallvec::SmallVec<[u8; 32]>, i64";
 
 #[test]
-fn a_copy_that_comes_to_disk_late_does_not_replace_a_write_that_ends_meanwhile() {
+fn a_replicated_write_that_comes_to_disk_late_does_not_replace_a_write_that_ends_meanwhile() {
     simulate(1, || {
         let (mut scene, [dies, next, last]) = Scene::of("--data");
         let receiver = Trap::set(next, "connection", "committer::Queue");
@@ -188,7 +188,7 @@ fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
                 _ => _ = judge.swap(at, key, Some(&before)),
             });
         };
-        // At the primary, or where its copy arrives.
+        // At the primary, or at a replica that receives the write.
         let trap = Trap::set(any(&[primary, primary, next]), "connection", "Routing");
         begin_any(&scene, primary);
         if eventually(ms(100), || trap.has_caught()) {

@@ -334,7 +334,7 @@ impl Scenario {
         }
     }
 
-    /// A settled network may lose fewer disks than it has copies, and fewer than half.
+    /// A settled cluster may lose fewer disks than a key has replicas, and fewer than half.
     fn black_out(&mut self) {
         let mut off = self.cluster.running();
         let bearable = (self.replicas - 1).min((self.members.len() - 1) / 2);
@@ -421,7 +421,8 @@ impl Scenario {
             self.cluster.start(self.cluster.new_host());
             self.cluster.settle();
         }
-        self.cluster.assert_copies(&self.workload.judge().keys());
+        self.cluster
+            .assert_replicated(&self.workload.judge().keys());
         (self.members, self.hit) = (self.cluster.running(), Vec::new());
         self.workload.learn_nodes(&self.cluster);
     }

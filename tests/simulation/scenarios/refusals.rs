@@ -10,7 +10,7 @@ use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::{self, Link, ms, sleep};
 use crate::run::simulate;
-use crate::scene::{CLIENT, NO_COPIES, Scene, next_call};
+use crate::scene::{CLIENT, NO_REPLICATION, Scene, next_call};
 
 #[track_caller]
 fn assert_definite<T>(result: Result<T, Error>, kind: RefusalKind) {
@@ -65,7 +65,7 @@ fn a_node_without_a_quorum_is_unavailable() {
 fn a_write_that_a_node_stops_waiting_for_has_an_unknown_outcome() {
     simulate(1, || {
         let (scene, [primary, replica]) = Scene::of("");
-        scene.spoil(&[primary], &[replica], NO_COPIES);
+        scene.spoil(&[primary], &[replica], NO_REPLICATION);
         let patient = Timeouts::of_millis(1_000, 20_000);
         let (new, at) = (diststore::StoreSyncClient::new, location(replica));
         let writes = vec![write(1, &scene.key, Some(b"1000"), None)];

@@ -14,13 +14,13 @@ use crate::kernel::{
 };
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, NO_PULLS, Scene, next_call};
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// The first host dies with a write that only the third one has got, and cannot replay to the second. Returns
 /// the client, which stands still, and what the key had before.
 fn orphan(scene: &Scene, [dies, next, _, last]: [Host; 4]) -> (ProcessId, Versioned) {
     let before = scene.judge.read(&client(dies), &scene.key).unwrap();
-    scene.spoil(&scene.running(), &[next], NO_COPIES);
+    scene.spoil(&scene.running(), &[next], NO_REPLICATION);
     let writer = scene.begin(&[dies, last], |judge, at, key| judge.put(at, key).unwrap());
     next_call("replicate");
     sleep(ms(100));
@@ -53,8 +53,8 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
     simulate(12, || {
         let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
-        scene.spoil(&[next], &[has_it], NO_COPIES);
-        scene.spoil(&[has_it], &[last], NO_COPIES);
+        scene.spoil(&[next], &[has_it], NO_REPLICATION);
+        scene.spoil(&[has_it], &[last], NO_REPLICATION);
         sleep(ms(500));
         scene.begin(&[last], move |judge, at, key| {
             judge.swap(at, key, Some(&before)).unwrap()
@@ -75,7 +75,7 @@ fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
         let (scene, hosts @ [_, next, has_it, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         scene.stop(has_it);
-        scene.spoil(&[next], &[has_it], NO_COPIES);
+        scene.spoil(&[next], &[has_it], NO_REPLICATION);
         scene
             .judge
             .swap(&client(next), &scene.key, Some(&before))
@@ -85,7 +85,7 @@ fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
         let replay = kernel::Trap::set(has_it, "stalled", "pool::Connections");
         scene.resume(has_it);
         if seed % 2 == 1 {
-            // The copy of a further write arrives before any page.
+            // Another replicated write arrives before any page.
             sleep(ms(1_000));
             let read = scene.judge.read(&client(next), &scene.key).unwrap();
             scene
@@ -144,7 +144,7 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
         }
         (0..=below(4)).for_each(|_| _ = kernel::wait_for_call("replicate", ms(50)));
         sleep(up_to(2));
-        scene.spoil(&[dies], &[any(&others)], NO_COPIES);
+        scene.spoil(&[dies], &[any(&others)], NO_REPLICATION);
         sleep(up_to(30));
         scene.kill(dies);
         sleep(up_to(250));
@@ -155,23 +155,29 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
 }
 
 #[test]
-fn a_plain_put_skips_a_write_only_if_it_is_undone() {
+fn a_plain_put_skips_a_write_only_if_it_is_rolled_back() {
     simulate_seeds(2, |seed| {
         let (scene, hosts @ [dies, next, _, last]) = Scene::of("--data");
-        let is_undone = seed % 2 == 1;
+        let is_rolled_back = seed % 2 == 1;
         let (writer, _) = orphan(&scene, hosts);
-        scene.set_disk(last, [Health::Good, Health::Full][usize::from(is_undone)]);
+        scene.set_disk(
+            last,
+            [Health::Good, Health::Full][usize::from(is_rolled_back)],
+        );
         sleep(ms(3_000));
         // No write is rolled back while the dead primary could be serving another side of a partition.
         scene.declare_gone(dies);
         sleep(ms(1_000));
-        assert_eq!(scene.put(next), !is_undone);
+        assert_eq!(scene.put(next), !is_rolled_back);
         scene.set_disk(last, Health::Good);
         scene.heal();
         sleep(ms(3_000));
         kernel::resume(writer);
         scene.wait_for_calls();
-        assert_eq!(scene.read(next), Some(Some(if is_undone { 2 } else { 3 })));
+        assert_eq!(
+            scene.read(next),
+            Some(Some(if is_rolled_back { 2 } else { 3 }))
+        );
         scene.finish();
     });
 }
@@ -182,7 +188,7 @@ fn a_write_is_made_by_its_retry_if_only_the_node_that_replays_it_has_seen_it_ski
         let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(2_000));
-        scene.spoil(&[next, has_it], &[last], NO_COPIES);
+        scene.spoil(&[next, has_it], &[last], NO_REPLICATION);
         scene.begin(&[has_it], move |judge, at, key| {
             judge.swap(at, key, Some(&before))
         });
@@ -208,7 +214,7 @@ fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
         scene.kill(dies);
         scene.write_neighbor(next);
         scene.heal();
-        // A further copy comes between the pages of its two sources.
+        // Another replicated write arrives between the pages of its two sources.
         scene.spoil(&[hangs], &[last], DelaysCalls("pull", ms(3_000)));
         let replay = kernel::Trap::set(hangs, "stalled", "");
         scene.resume(hangs);
@@ -229,12 +235,12 @@ fn a_replay_that_meets_a_conditional_write_is_not_read_before_it() {
         let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(500));
-        // It has read the key, and has no version yet or has sent no copy.
+        // It has read the key, and has no version yet or has not replicated the write.
         let trap = (seed % 2 == 0).then(|| kernel::Trap::set(next, "", "Numbers"));
         scene.begin(&[next], move |judge, at, key| {
             judge.swap(at, key, Some(&before))
         });
-        scene.spoil(&[next], &[has_it, last], NO_COPIES);
+        scene.spoil(&[next], &[has_it, last], NO_REPLICATION);
         trap.as_ref().inspect(|trap| trap.catch());
         sleep(ms(100));
         scene.spoil(&[has_it, last], &[next], Link::Delays(ms(0)));
@@ -254,8 +260,8 @@ fn a_write_that_meets_a_larger_version_gets_a_larger_one_or_is_refused() {
     simulate_seeds(2, |seed| {
         let (scene, [dies, next, second, has_it]) = Scene::of("--replicas 4");
         let before = scene.judge.read(&client(dies), &scene.key).unwrap();
-        // The copy of a primary whose time is a minute ahead.
-        let copy = Copy {
+        // A replicated write from a primary whose time is a minute ahead.
+        let replicated_write = Copy {
             key: Some(scene.key.clone().into()),
             value: Some(b"99".into()),
             version: Some(next_version(written_at(before.version) + 60_000, 0, 0)),
@@ -266,13 +272,13 @@ fn a_write_that_meets_a_larger_version_gets_a_larger_one_or_is_refused() {
         let sent = call(has_it, |node| {
             let mut members = node.topology()?.members.unwrap().into_iter();
             let primary = members.find(|it| it.location == Some((&location(dies)).into()));
-            node.replicate(primary.unwrap(), vec![copy], 0, 0)
+            node.replicate(primary.unwrap(), vec![replicated_write], 0, 0)
         });
         assert_eq!(sent.unwrap().rejections, Some(Vec::new()));
         scene
             .judge
             .record(&scene.key, now(), Kind::Write(99), false);
-        scene.spoil(&[has_it], &[next, second], NO_COPIES);
+        scene.spoil(&[has_it], &[next, second], NO_REPLICATION);
         scene.kill(dies);
         scene.settle();
         match seed % 2 {

@@ -5,21 +5,21 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Host, Link, any, ms, one_in, sleep, up_to};
 use crate::run::simulate;
-use crate::scene::{NO_COPIES, Scene, next_call};
+use crate::scene::{NO_REPLICATION, Scene, next_call};
 
 /// A write at the first of `nodes` has reached all owners but one.
 fn write_without(scene: &Scene, nodes: &[Host], missed: Host) {
-    scene.spoil(&nodes[..1], &[missed], NO_COPIES);
+    scene.spoil(&nodes[..1], &[missed], NO_REPLICATION);
     scene.begin(nodes, Judge::put);
     next_call("replicate");
     sleep(ms(100));
 }
 
 #[test]
-fn a_copy_that_one_owner_has_is_not_read_before_all_have_it() {
+fn a_write_that_one_replica_has_is_not_read_before_all_have_it() {
     simulate(2, || {
         let (scene, [dies, next, last]) = Scene::of("");
-        scene.spoil(&[next], &[last], NO_COPIES);
+        scene.spoil(&[next], &[last], NO_REPLICATION);
         write_without(&scene, &[dies], last);
         scene.kill(dies);
         scene.begin(&[next], Judge::read);
@@ -33,7 +33,7 @@ fn a_copy_that_one_owner_has_is_not_read_before_all_have_it() {
 fn the_write_of_a_dead_primary_takes_effect_for_good_or_not_at_all() {
     simulate(16, || {
         let (scene, [dies, next, last]) = Scene::of("");
-        // The next copy tells that this write is finished.
+        // The next replicated write tells the replicas that this write is committed.
         assert!(scene.put(dies));
         write_without(&scene, &[dies], any(&[next, last]));
         scene.kill(dies);
@@ -56,7 +56,7 @@ fn an_acknowledged_write_is_at_every_owner() {
 }
 
 #[test]
-fn a_write_that_was_given_up_has_no_effect_when_its_copies_arrive_again() {
+fn a_write_that_was_given_up_has_no_effect_when_it_reaches_the_replicas_again() {
     simulate(2, || {
         let (scene, [primary, _, far]) = Scene::of("");
         let before = scene.read(primary);
@@ -70,7 +70,7 @@ fn a_write_that_was_given_up_has_no_effect_when_its_copies_arrive_again() {
 }
 
 #[test]
-fn the_undo_of_a_write_does_not_bring_an_expired_value_back() {
+fn the_rollback_of_a_write_does_not_bring_an_expired_value_back() {
     simulate(2, || {
         let (scene, [primary, _, far]) = Scene::of("");
         scene
@@ -86,12 +86,12 @@ fn the_undo_of_a_write_does_not_bring_an_expired_value_back() {
 }
 
 #[test]
-fn a_replay_shows_no_write_whose_undo_another_owner_has() {
+fn a_replay_shows_no_write_whose_rollback_another_replica_has() {
     simulate(3, || {
         let (scene, [dies, next, last]) = Scene::of("");
         let before = scene.read(dies);
         write_without(&scene, &[dies], last);
-        scene.spoil(&[dies], &[next], NO_COPIES);
+        scene.spoil(&[dies], &[next], NO_REPLICATION);
         sleep(ms(13_000));
         scene.spoil(&[dies], &[last], Link::Delays(ms(0)));
         scene.spoil(&[last], &[next], DelaysCalls("replicate", up_to(900)));
@@ -103,7 +103,7 @@ fn a_replay_shows_no_write_whose_undo_another_owner_has() {
 }
 
 #[test]
-fn a_write_that_was_replaced_before_it_was_finished_is_not_acknowledged_beside_the_other() {
+fn a_write_that_was_replaced_before_it_was_committed_is_not_acknowledged_beside_the_other() {
     simulate(4, || {
         let (scene, [dies, next, last]) = Scene::of("");
         let before = scene.judge.read(&client(dies), &scene.key).unwrap();
@@ -142,7 +142,7 @@ fn a_primary_that_hung_or_slept_does_not_answer_without_the_write_it_missed() {
 }
 
 #[test]
-fn copies_that_arrive_after_the_death_of_their_primary_change_nothing() {
+fn replicated_writes_that_arrive_after_the_death_of_their_primary_change_nothing() {
     simulate(2, || {
         let (scene, [dies, next, last]) = Scene::of("");
         let before = scene.read(dies);

@@ -14,7 +14,7 @@ use crate::kernel::{
 };
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, Scene, next_call};
+use crate::scene::{NO_REPLICATION, Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
 
 fn has_state(host: Host) -> bool {
@@ -22,7 +22,7 @@ fn has_state(host: Host) -> bool {
 }
 
 #[test]
-fn most_members_do_not_serve_while_the_others_have_all_copies_of_a_key() {
+fn most_members_do_not_serve_while_the_others_are_all_replicas_of_a_key() {
     simulate(1, || {
         let (mut scene, hosts) = Scene::of::<5>("--data --replicas 2");
         hosts.iter().for_each(|host| scene.cut_power(*host));
@@ -155,7 +155,7 @@ fn a_write_that_one_disk_has_and_the_others_have_replaced_is_not_acknowledged() 
         let (mut scene, [primary, next, last]) = Scene::of("--data");
         let before = scene.judge.read(&client(primary), &scene.key).unwrap();
         sleep(ms(2_500));
-        scene.spoil(&[primary], &[next, last], NO_COPIES);
+        scene.spoil(&[primary], &[next, last], NO_REPLICATION);
         let writer = scene.begin(&[primary, next], Judge::put);
         next_call("replicate");
         sleep(ms(100));

@@ -9,7 +9,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Health, Host, ProcessId, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
+use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// The first of `nodes` gets a write whose reply is lost. The client, which is returned, stands still.
 fn lose_reply<T: 'static>(
@@ -230,7 +230,7 @@ fn a_retry_that_is_refused_says_that_the_write_may_have_taken_effect() {
 fn a_retry_is_not_acknowledged_while_only_the_next_primary_has_the_write() {
     simulate(1, || {
         let (scene, [dies, next, last]) = Scene::of("");
-        scene.spoil(&[dies, next], &[last], NO_COPIES);
+        scene.spoil(&[dies, next], &[last], NO_REPLICATION);
         scene.begin(&[last], Judge::put);
         sleep(ms(100));
         scene.kill(dies);

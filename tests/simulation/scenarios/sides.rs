@@ -17,7 +17,7 @@ use crate::kernel::{
 use crate::linearizable::Kind;
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_COPIES, Scene, next_call, owners};
+use crate::scene::{NO_REPLICATION, Scene, next_call, owners};
 use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
 
@@ -251,7 +251,7 @@ fn a_value_is_not_missing_while_a_dead_primarys_renewal_can_still_take_effect() 
         let ttl = ms(200);
         client(dies).put_expiring(key, b"1", ttl, None).unwrap();
         scene.write_neighbor(dies);
-        scene.spoil(&[dies, last], &[next], NO_COPIES);
+        scene.spoil(&[dies, last], &[next], NO_REPLICATION);
         scene.begin(&[dies], |_, client, key| client.touch(key.as_bytes(), None));
         next_call("replicate");
         sleep(ms(100));
@@ -296,7 +296,7 @@ fn with_a_quorum_an_expiry_cancels_a_renewal_that_only_a_hanging_replica_holds()
         let key = scene.key.as_bytes();
         client(dies).put_expiring(key, b"1", ms(200), None).unwrap();
         scene.write_neighbor(dies);
-        scene.spoil(&[dies], &[next], NO_COPIES);
+        scene.spoil(&[dies], &[next], NO_REPLICATION);
         scene.begin(&[dies], |_, client, key| client.touch(key.as_bytes(), None));
         next_call("replicate");
         sleep(ms(100));

@@ -77,7 +77,7 @@ fn a_node_joins_over_a_link_on_which_a_page_takes_longer_than_its_timeout() {
         kernel::set_interface(2, Some(Bandwidth(300_000)));
         cluster.start(2);
         cluster.settle();
-        cluster.assert_copies(&["large".to_owned()]);
+        cluster.assert_replicated(&["large".to_owned()]);
     });
 }
 

@@ -187,7 +187,7 @@ fn promises_hold_in_any_row_of_splits_and_restarts() {
             workload.rush();
             strike(&mut cluster, |cluster| {
                 workload.rush();
-                // Without disks a later crash may take the last copy of a key.
+                // Without disks a later crash may take the last replica of a key.
                 if one_in(3) && (cluster.has_disks() || (round == 0 && replicas > nodes / 2 + 1)) {
                     let host = any(&cluster.running());
                     any(&[Cluster::kill, Cluster::cut_power])(cluster, host);
@@ -209,7 +209,7 @@ fn promises_hold_in_any_row_of_splits_and_restarts() {
 }
 
 #[test]
-fn keys_whose_copies_are_all_on_the_smaller_side_are_refused_and_return() {
+fn keys_whose_replicas_are_all_on_the_smaller_side_are_refused_and_return() {
     simulate_seeds(2, |seed| {
         let (mut cluster, workload) = loaded(3, &format!("--replicas 1 {}", disks(seed)));
         cluster.split(&[3], any_cut());

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Host, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, NO_COPIES, NO_PULLS, Scene, next_call};
+use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// An attempt of an increment. Without a deadline, it counts as a retry.
 fn increment(id: i64, key: &str, amount: i64) -> Update {
@@ -187,7 +187,7 @@ fn the_retry_of_an_increment_gets_the_same_number_wherever_its_key_has_gone() {
 fn a_replay_brings_the_results_of_all_increments_that_it_contains() {
     simulate(1, || {
         let (scene, [dies, next, has_it]) = Scene::of("");
-        scene.spoil(&[dies], &[next], NO_COPIES);
+        scene.spoil(&[dies], &[next], NO_REPLICATION);
         die_with_two_increments(&scene, dies);
         scene.settle();
         assert_eq!(number(next, &scene.key), 111);
@@ -201,7 +201,7 @@ fn a_replay_brings_the_results_of_all_increments_that_it_contains() {
 fn increments_that_the_next_primary_has_skipped_are_all_made_by_their_retries() {
     simulate(2, || {
         let (scene, [dies, next, _, _]) = Scene::of("");
-        scene.spoil(&scene.running(), &[next], NO_COPIES);
+        scene.spoil(&scene.running(), &[next], NO_REPLICATION);
         die_with_two_increments(&scene, dies);
         sleep(ms(500));
         let skipping = client(next).increment(scene.key.as_bytes(), 1_000, None);
@@ -222,7 +222,7 @@ fn an_increment_that_a_larger_version_overtakes_starts_again_from_that_value() {
         let (scene, [dies, next, second, has_it]) = Scene::of("--replicas 4");
         let before = client(dies).read(scene.key.as_bytes()).unwrap().version;
         // The write of a primary whose time is a minute ahead.
-        let copy = wire::Copy {
+        let replicated_write = wire::Copy {
             key: Some(scene.key.clone().into()),
             value: Some(b"99".into()),
             version: Some(next_version(written_at(before) + 60_000, 0, 0)),
@@ -230,7 +230,10 @@ fn an_increment_that_a_larger_version_overtakes_starts_again_from_that_value() {
             ..wire::Copy::default()
         };
         let primary = process(has_it, dies);
-        call(has_it, |node| node.replicate(primary, vec![copy], 0, 0)).unwrap();
+        call(has_it, |node| {
+            node.replicate(primary, vec![replicated_write], 0, 0)
+        })
+        .unwrap();
         scene.spoil(
             &[has_it],
             &[next, second],
