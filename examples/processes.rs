@@ -16,7 +16,7 @@ use thrifty_p2p::rpc::dialer::call;
 
 mod common;
 
-use common::{Node, machine, median, program};
+use common::{Node, command_path, machine, median};
 
 /// Runs storeserver and storeget repeatedly, and prints how long they take
 #[derive(Parser)]
@@ -39,11 +39,11 @@ fn main() -> io::Result<()> {
     let node = Node::start(None)?;
     let host = ["-h", node.location.name()];
     millis(
-        Command::new(program("storeput")?)
+        Command::new(command_path("storeput")?)
             .args(host)
             .args(["a", "apple"]),
     )?;
-    let mut storeget = Command::new(program("storeget")?);
+    let mut storeget = Command::new(command_path("storeget")?);
     storeget.args(host).arg("a");
     let redis_cli = |redis: &Location, arguments: &[&str]| {
         let mut command = Command::new("redis-cli");

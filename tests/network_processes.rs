@@ -21,7 +21,7 @@ use common::network::{
     added, all_agree, all_log, free_port, log_positions, print_time, removed, spawn_joiner,
     start_network,
 };
-use common::{NodeProcess, SOON, anonymous_kilobytes, program, resident_kilobytes, run};
+use common::{NodeProcess, SOON, anonymous_kilobytes, command_path, resident_kilobytes, run};
 
 /// The number of nodes of the large network.
 const NODES: usize = 50;
@@ -55,7 +55,7 @@ fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
     let _machine = machine();
     let mut command = Command::new("sh");
     let start = "trap '' HUP; exec \"$0\" --port 0 --bootstrap";
-    command.args(["-c", start, program("location")]);
+    command.args(["-c", start, command_path("location")]);
     let mut node = NodeProcess::spawn_command(command, "location without SIGHUP".into());
     node.wait_until_it_serves();
     node.signal("HUP");
@@ -73,7 +73,7 @@ fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
 fn fifty_nodes_keep_every_bound_of_time_and_cost() {
     long_test!();
     let _machine = machine();
-    evict_from_page_cache(program("location"));
+    evict_from_page_cache(command_path("location"));
     let mut nodes = start_network(NODES);
     check_processor_time(&nodes);
     measure_join(&mut nodes);
@@ -212,7 +212,7 @@ fn check_processor_time(nodes: &[NodeProcess]) {
     check_memory(nodes);
 }
 
-/// Makes the next process load its program from the disk, as it would after a reboot.
+/// Makes the next process load its executable from the disk, as it would after a reboot.
 ///
 /// A file that has just been linked or copied may be cached in large folios, and Linux maps a whole folio when a
 /// process touches one page of it. Code that never runs would then count as resident.
@@ -223,7 +223,7 @@ fn evict_from_page_cache(path: &str) {
     posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
 }
 
-/// Four fifths of what is resident are pages of the program, which all nodes share. How many of them the
+/// Four fifths of what is resident are pages of the executable, which all nodes share. How many of them the
 /// kernel maps varies with the random addresses. So the bound for all memory is for the median node, and
 /// each node has a bound for its own.
 fn check_memory(nodes: &[NodeProcess]) {

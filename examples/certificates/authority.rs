@@ -31,21 +31,21 @@ pub enum Role {
 
 /// A CA. Its directory holds its certificate, `ca.pem`, and its private key, `ca.key`.
 pub struct Authority {
-    folder: PathBuf,
+    directory: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// Opens the CA in `folder`, or creates one if there is none.
+    /// Opens the CA in `directory`, or creates one if there is none.
     ///
     /// # Errors
     /// Fails if a file cannot be read or written, or if `ca.key` is invalid.
-    pub fn in_folder(folder: &Path) -> io::Result<Authority> {
+    pub fn in_directory(directory: &Path) -> io::Result<Authority> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, NAME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let file = folder.join("ca.key");
+        let file = directory.join("ca.key");
         let key = if file.exists() {
             KeyPair::from_pem(&fs::read_to_string(file)?).map_err(io::Error::other)?
         } else {
@@ -54,11 +54,11 @@ impl Authority {
             params.not_after = (SystemTime::now() + CA_VALIDITY).into();
             let certificate = params.self_signed(&key).map_err(io::Error::other)?;
             write(&file, &key.serialize_pem(), 0o600)?;
-            write(&folder.join("ca.pem"), &certificate.pem(), 0o644)?;
+            write(&directory.join("ca.pem"), &certificate.pem(), 0o644)?;
             key
         };
         Ok(Authority {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             issuer: Issuer::new(params, key),
         })
     }
@@ -88,7 +88,7 @@ impl Authority {
         let key = KeyPair::generate().map_err(io::Error::other)?;
         let signed = params.signed_by(&key, &self.issuer);
         let signed = signed.map_err(io::Error::other)?;
-        let file = |ending| self.folder.join(format!("{name}.{ending}"));
+        let file = |ending| self.directory.join(format!("{name}.{ending}"));
         if name == "ca" {
             return Err(io::Error::other(
                 "the name `ca` is reserved for the CA's own files; choose another name",

@@ -30,7 +30,8 @@ const STATUSES: &str = "Exit status: 0 on success, 1 on failure, and 2 for inval
 #[command(after_help = STATUSES)]
 struct Options {
     /// Directory for the certificates and keys. It is created if it does not exist
-    folder: PathBuf,
+    #[arg(value_name = "FOLDER")]
+    directory: PathBuf,
 
     /// Name of a node. Its certificate can both accept and make connections
     #[arg(value_name = "NODE")]
@@ -57,8 +58,8 @@ fn main() -> ExitCode {
 }
 
 fn create(options: &Options) -> io::Result<()> {
-    std::fs::create_dir_all(&options.folder)?;
-    let authority = Authority::in_folder(&options.folder)?;
+    std::fs::create_dir_all(&options.directory)?;
+    let authority = Authority::in_directory(&options.directory)?;
     let until = SystemTime::now() + Duration::from_secs(options.days * 24 * 3600);
     for node in &options.nodes {
         authority.issue(node, Role::Node, until)?;

@@ -11,10 +11,10 @@ use std::thread;
 use thrifty_p2p::location::Location;
 
 /// Returns the path of a command that was built with the same profile as this example.
-pub fn program(name: &str) -> io::Result<PathBuf> {
+pub fn command_path(name: &str) -> io::Result<PathBuf> {
     let example = std::env::current_exe()?;
-    let folder = example.ancestors().nth(2).ok_or(io::ErrorKind::NotFound)?;
-    Ok(folder.join(name))
+    let directory = example.ancestors().nth(2).ok_or(io::ErrorKind::NotFound)?;
+    Ok(directory.join(name))
 }
 
 /// A store node that runs as a child process. Dropping it kills the process.
@@ -29,7 +29,7 @@ impl Node {
     /// `peer`, or starts a new cluster if `peer` is `None`.
     pub fn start(peer: Option<&Location>) -> io::Result<Node> {
         const SERVING: &str = "Starting the server at ";
-        let mut command = Command::new(program("storeserver")?);
+        let mut command = Command::new(command_path("storeserver")?);
         command.args(["--advertise", "127.0.0.1", "-p", "0"]);
         match peer {
             Some(peer) => command.args(["-h", peer.name()]),

@@ -11,29 +11,37 @@ use super::authority::{Authority, Role};
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A CA with the certificates `node` and `client`, in a folder that is deleted when dropped.
+/// A CA with the certificates `node` and `client`, in a directory that is deleted when dropped.
 pub struct Certificates {
-    folder: TempDir,
+    directory: TempDir,
     pub authority: Authority,
 }
 
 impl Certificates {
     /// A new CA, with two certificates that are valid for a month.
     pub fn new() -> Certificates {
-        let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::in_folder(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let authority = Authority::in_directory(directory.path()).unwrap();
         let until = SystemTime::now() + 30 * DAY;
         authority.issue("node", Role::Node, until).unwrap();
         authority.issue("client", Role::Client, until).unwrap();
-        Certificates { folder, authority }
+        Certificates {
+            directory,
+            authority,
+        }
     }
 
-    /// The path of a file in the folder.
+    /// The path of a file in the directory.
     pub fn path(&self, file: &str) -> String {
-        self.folder.path().join(file).to_str().unwrap().to_owned()
+        self.directory
+            .path()
+            .join(file)
+            .to_str()
+            .unwrap()
+            .to_owned()
     }
 
-    /// The options by which a program shows the certificate `name` and trusts this CA.
+    /// The options by which a command shows the certificate `name` and trusts this CA.
     pub fn options(&self, name: &str) -> Vec<String> {
         self.options_trusting(name, self)
     }
@@ -52,8 +60,8 @@ impl Certificates {
 
     /// The identity with the certificate `name`.
     pub fn identity(&self, name: &str) -> Identity {
-        let file = |ending: &str| self.folder.path().join(format!("{name}.{ending}"));
-        let authority = self.folder.path().join("ca.pem");
+        let file = |ending: &str| self.directory.path().join(format!("{name}.{ending}"));
+        let authority = self.directory.path().join("ca.pem");
         Identity::load(&file("pem"), &file("key"), &authority).unwrap()
     }
 

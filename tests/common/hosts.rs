@@ -198,7 +198,7 @@ impl Hosts {
         self.switch.links().dropped(from, to)
     }
 
-    /// A command that runs one of the crate's programs on a host.
+    /// Returns a `Command` that runs one of our commands on a host.
     pub fn command(&self, host: usize, name: &str) -> Command {
         self.namespaces[host].command(name)
     }

@@ -76,7 +76,7 @@ pub fn eventually(what: &str, timeout: Duration, mut condition: impl FnMut() -> 
             return;
         }
         assert!(waited < timeout, "not within {timeout:?}: {what}");
-        // Many conditions start a program or call all nodes, which need the processor themselves.
+        // Many conditions start a command or call all nodes, which need the processor themselves.
         thread::sleep((waited / 10).clamp(Duration::from_millis(5), Duration::from_millis(50)));
     }
 }
@@ -90,8 +90,11 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// The path of one of the crate's programs.
-pub fn program(name: &str) -> &'static str {
+#[allow(unused_imports)] // Only `programs/readme.rs` uses this name.
+pub use command_path as program;
+
+/// The path of one of the crate's commands.
+pub fn command_path(name: &str) -> &'static str {
     match name {
         "locatekeys" => env!("CARGO_BIN_EXE_locatekeys"),
         "location" => env!("CARGO_BIN_EXE_location"),
@@ -172,7 +175,7 @@ impl NodeProcess {
         }
         // It must get SIGHUP, also if the tests were started by `nohup`.
         let mut command = Command::new("env");
-        command.args(["--default-signal=HUP", program(name)]);
+        command.args(["--default-signal=HUP", command_path(name)]);
         command.args(&arguments);
         NodeProcess::spawn_command(command, format!("{name} {}", arguments.join(" ")))
     }
@@ -376,20 +379,20 @@ fn memory_kilobytes(node: &NodeProcess, measure: &str) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Runs a program to its end.
+/// Runs a command to its end.
 pub fn run(name: &str, arguments: &[&str]) -> Output {
     run_with_input(name, arguments, b"")
 }
 
-/// The exit status and the stderr of a program that has ended.
+/// The exit status and the stderr of a command that has ended.
 pub fn ended(output: &Output) -> (Option<i32>, String) {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     (output.status.code(), stderr)
 }
 
-/// Runs a program to its end, with `input` on its stdin.
+/// Runs a command to its end, with `input` on its stdin.
 pub fn run_with_input(name: &str, arguments: &[&str], input: &[u8]) -> Output {
-    pipe(Command::new(program(name)).args(arguments), input)
+    pipe(Command::new(command_path(name)).args(arguments), input)
 }
 
 /// Runs a command to its end, with `input` on its stdin.
@@ -402,7 +405,7 @@ pub fn pipe(command: &mut Command, input: &[u8]) -> Output {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
-    // This fails if the program ends before it has read its input, which is no error.
+    // This fails if the command ends before it has read its input, which is no error.
     let writer = thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use super::program;
+use super::command_path;
 
 /// A network namespace. It is deleted, with its interfaces, when dropped.
 pub struct Namespace {
@@ -47,10 +47,10 @@ impl Namespace {
         success_of("-batch", &output)
     }
 
-    /// A command that runs one of the crate's programs in this namespace. The process that it
-    /// starts becomes the program.
+    /// Returns a `Command` that runs one of our commands in this namespace. The child process is the command
+    /// itself, not a wrapper.
     pub fn command(&self, name: &str) -> Command {
-        self.tool(program(name))
+        self.tool(command_path(name))
     }
 
     /// The same for any other program.

@@ -1,7 +1,7 @@
 //! Lets more tests run at a time than a small machine has cores: they wait for processes most of the time.
 //!
 //! The test harness reads `RUST_TEST_THREADS` before any test runs, and a crate cannot set it for Cargo. So
-//! the program starts itself again with it.
+//! the test binary restarts itself with the variable set.
 
 use std::env;
 use std::os::unix::process::CommandExt;

@@ -139,14 +139,14 @@ fn interfaces() -> String {
         .to_string()
 }
 
-/// Runs a shell script in `folder`, with a store of two nodes: `$address` and `$port` are those of
+/// Runs a shell script in `directory`, with a store of two nodes: `$address` and `$port` are those of
 /// one. It prints `done` at the end.
-fn check(script: &str, folder: &Path) {
+fn check(script: &str, directory: &Path) {
     let first = NodeProcess::start_bootstrap("storeserver");
     let node = NodeProcess::start("storeserver", &["-h", first.at()]);
     first.wait_for(&format!("added {}", node.at()));
     let mut shell = Command::new("sh");
-    shell.args(["-ec", script]).current_dir(folder);
+    shell.args(["-ec", script]).current_dir(directory);
     shell.env("address", node.location.address());
     shell.env("port", node.location.port().to_string());
     shell.env("interfaces", interfaces());
@@ -165,10 +165,10 @@ fn a_client_of_thriftpy2_writes_reads_deletes_and_is_refused() {
         skip("needs a Python with the package thriftpy2");
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("client.py"), THRIFTPY2).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("client.py"), THRIFTPY2).unwrap();
     let script = format!("{python} client.py $interfaces $address $port");
-    check(&script, folder.path());
+    check(&script, directory.path());
 }
 
 #[test]
@@ -176,13 +176,13 @@ fn a_client_of_node_writes_reads_deletes_and_is_refused() {
     let Some(modules) = node_modules() else {
         return;
     };
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("client.js"), NODE).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("client.js"), NODE).unwrap();
     let script = format!(
         "thrift -r --gen js:node -out . $interfaces/diststore.thrift
          NODE_PATH={modules} node client.js $address $port"
     );
-    check(&script, folder.path());
+    check(&script, directory.path());
 }
 
 /// The packages of Node. None, with a message, if a tool is missing.
@@ -201,7 +201,7 @@ fn the_client_of_the_examples_in_node_prints_what_it_has_written_and_deletes_it(
     let Some(modules) = node_modules() else {
         return;
     };
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let script = format!(
         "thrift -r --gen js:node -out . $interfaces/diststore.thrift
          export NODE_PATH=.:{modules}
@@ -211,7 +211,7 @@ fn the_client_of_the_examples_in_node_prints_what_it_has_written_and_deletes_it(
          grep -q ECONNREFUSED errors
          echo done"
     );
-    check(&script, folder.path());
+    check(&script, directory.path());
 }
 
 #[test]
@@ -222,11 +222,11 @@ fn a_client_of_cpp_writes_reads_deletes_and_is_refused() {
         skip("needs the Thrift compiler and its library for C++");
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("client.cpp"), CPP).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("client.cpp"), CPP).unwrap();
     let script = "thrift -r --gen cpp -out . $interfaces/diststore.thrift
         rm -f *_server.skeleton.cpp
         g++ -O0 -o client *.cpp -lthrift
         ./client $address $port";
-    check(script, folder.path());
+    check(script, directory.path());
 }

@@ -5,20 +5,20 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::{console, example, network, program, skip};
+use crate::common::{command_path, console, example, network, skip};
 use tempfile::TempDir;
 
-/// A folder with the state of the lab. Its nodes are ended when it is dropped.
+/// A directory with the state of the lab. Its nodes are ended when it is dropped.
 struct Lab(TempDir);
 
 impl Lab {
-    /// Lets a shell use this folder, in the source tree, where the reader is.
+    /// Lets a shell use this directory, in the source tree, where the reader is.
     fn prepare(&self, shell: &mut Command) {
         let consistency = example("consistency");
-        let programs = Path::new(program("storeserver")).parent().unwrap();
-        assert!(consistency.starts_with(programs), "{consistency:?}");
+        let commands = Path::new(command_path("storeserver")).parent().unwrap();
+        assert!(consistency.starts_with(commands), "{consistency:?}");
         shell.current_dir(env!("CARGO_MANIFEST_DIR"));
-        shell.env("LAB", self.0.path()).env("PROGRAMS", programs);
+        shell.env("LAB", self.0.path()).env("PROGRAMS", commands);
         // The nodes have the next ports.
         let before = network::free_port() - 1;
         shell.env("PORT", before.to_string());
@@ -86,10 +86,10 @@ fn timed(command: &str) -> String {
 
 /// Runs the commands of a page, and compares what each prints with what is shown.
 fn run_page(lab: &Lab, page: &str) {
-    // Cargo has built the programs for this test already.
+    // Cargo has built the commands for this test already.
     let typed = |command: &str| (!command.starts_with("cargo build")).then(|| timed(command));
-    let folder = format!("logs in {}", lab.0.path().display());
-    let normal = |line: &str| masked(&line.replace(&folder, "logs in target/lab"));
+    let directory = format!("logs in {}", lab.0.path().display());
+    let normal = |line: &str| masked(&line.replace(&directory, "logs in target/lab"));
     console::run_page(page, |shell| lab.prepare(shell), typed, normal);
 }
 

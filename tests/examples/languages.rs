@@ -16,19 +16,22 @@ fn has(program: &str, arguments: &[&str]) -> bool {
     command.output().is_ok_and(|output| output.status.success())
 }
 
-/// Generates the stubs of a language in `folder`.
-fn generate(language: &str, folder: &Path) {
+/// Generates the stubs of a language in `directory`.
+fn generate(language: &str, directory: &Path) {
     let interface = Path::new(env!("CARGO_MANIFEST_DIR")).join("thrift/diststore.thrift");
     let mut compiler = Command::new("thrift");
     compiler.args(["-r", "--gen", language, "-out"]);
-    let output = compiler.arg(folder).arg(interface).output().unwrap();
+    let output = compiler.arg(directory).arg(interface).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{language}: {errors}");
-    assert!(std::fs::read_dir(folder).unwrap().count() > 0, "{language}");
+    assert!(
+        std::fs::read_dir(directory).unwrap().count() > 0,
+        "{language}"
+    );
 }
 
 /// How the stubs of a language are checked: a test of its tools, and a shell script that is run
-/// in their folder and fails if they do not compile.
+/// in their directory and fails if they do not compile.
 struct Check {
     language: &'static str,
     tool: (&'static str, &'static [&'static str]),
@@ -98,8 +101,8 @@ fn stubs_of_every_language_are_generated_and_compile_where_its_tools_are_install
         return;
     }
     for check in &CHECKS {
-        let folder = tempfile::tempdir().unwrap();
-        generate(check.language, folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        generate(check.language, directory.path());
         if !has(check.tool.0, check.tool.1) {
             let language = check.language;
             skip(format!(
@@ -109,7 +112,7 @@ fn stubs_of_every_language_are_generated_and_compile_where_its_tools_are_install
         }
         let mut shell = Command::new("bash");
         shell.args(["-euo", "pipefail", "-c", check.script]);
-        let output = shell.current_dir(folder.path()).output().unwrap();
+        let output = shell.current_dir(directory.path()).output().unwrap();
         assert!(output.status.success(), "{}: {output:?}", check.language);
     }
 }

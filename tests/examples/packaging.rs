@@ -7,16 +7,16 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::namespace::Namespace;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, skip};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, skip};
 
 /// The entry point of the container.
 const STORE_NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/packaging/store-node");
 
-/// `PATH` with the crate's programs.
+/// `PATH` with the crate's commands.
 fn path() -> String {
-    let programs = Path::new(program("storeserver")).parent().unwrap();
+    let commands = Path::new(command_path("storeserver")).parent().unwrap();
     let path = std::env::var("PATH").unwrap();
-    format!("{}:{path}", programs.display())
+    format!("{}:{path}", commands.display())
 }
 
 #[test]
@@ -48,14 +48,14 @@ fn the_package_of_the_crate_has_sources_and_examples_and_no_tests() {
 fn all_files_of_the_debian_package_are_there_when_it_is_made() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     // It stands for `cargo deb`, which may not be installed.
-    let folder = tempfile::tempdir().unwrap();
-    let cargo = folder.path().join("cargo");
+    let directory = tempfile::tempdir().unwrap();
+    let cargo = directory.path().join("cargo");
     std::os::unix::fs::symlink("/bin/echo", cargo).unwrap();
     let mut script = Command::new(root.join("examples/packaging/deb"));
-    script.env("PATH", format!("{}:{}", folder.path().display(), path()));
+    script.env("PATH", format!("{}:{}", directory.path().display(), path()));
     script.env(
         "PROGRAMS",
-        Path::new(program("storeserver")).parent().unwrap(),
+        Path::new(command_path("storeserver")).parent().unwrap(),
     );
     let output = script.output().unwrap();
     let (status, errors) = ended(&output);
@@ -72,11 +72,11 @@ fn all_files_of_the_debian_package_are_there_when_it_is_made() {
         .map_while(|line| line.strip_prefix("    [\""));
     let assets: Vec<&str> = assets.filter_map(|line| line.split('"').next()).collect();
     assert!(assets.len() > 7, "{assets:?}");
-    let count = |folder: &str| std::fs::read_dir(root.join(folder)).unwrap().count();
+    let count = |directory: &str| std::fs::read_dir(root.join(directory)).unwrap().count();
     for asset in assets {
         let is_there = match asset.strip_suffix("/*") {
-            // A file for each program.
-            Some(folder) => count(folder) == count("src/bin"),
+            // A file for each command.
+            Some(directory) => count(directory) == count("src/bin"),
             None => root.join(asset).is_file(),
         };
         assert!(is_there, "{asset}");
@@ -84,25 +84,28 @@ fn all_files_of_the_debian_package_are_there_when_it_is_made() {
 }
 
 #[test]
-fn an_archive_installs_its_programs_without_a_rust_toolchain_and_says_what_they_need() {
+fn an_archive_installs_its_commands_without_a_rust_toolchain_and_says_what_they_need() {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     // It stands for gzip, which needs longer than all the rest.
-    let gzip = folder.path().join("gzip");
+    let gzip = directory.path().join("gzip");
     std::fs::write(&gzip, "#!/bin/sh\nexec cat\n").unwrap();
     std::fs::set_permissions(&gzip, Permissions::from_mode(0o755)).unwrap();
     let run = |command: &mut Command| {
-        // Without the folder of cargo.
-        command.env("PATH", format!("{}:/usr/bin:/bin", folder.path().display()));
-        let output = command.current_dir(folder.path()).output().unwrap();
+        // Without the directory of cargo.
+        command.env(
+            "PATH",
+            format!("{}:/usr/bin:/bin", directory.path().display()),
+        );
+        let output = command.current_dir(directory.path()).output().unwrap();
         assert_eq!(ended(&output), (Some(0), String::new()));
         String::from_utf8(output.stdout).unwrap()
     };
     let mut make = Command::new(examples.join("packaging/archive"));
-    let built = Path::new(program("storeserver")).parent().unwrap();
+    let built = Path::new(command_path("storeserver")).parent().unwrap();
     let printed = run(make
         .env("PROGRAMS", built)
-        .env("CARGO_TARGET_DIR", folder.path()));
+        .env("CARGO_TARGET_DIR", directory.path()));
     let (archive, needs) = printed.trim_end().split_once(": needs ").unwrap();
     let version = env!("CARGO_PKG_VERSION");
     let name = format!("thrifty-p2p-{version}-{ARCH}-unknown-linux-gnu");
@@ -116,9 +119,9 @@ fn an_archive_installs_its_programs_without_a_rust_toolchain_and_says_what_they_
 
     run(Command::new(examples.join("install.sh")).args([archive, "by-script"]));
     run(Command::new("tar").args(["-xzf", archive]));
-    let unpacked = folder.path().join(name);
+    let unpacked = directory.path().join(name);
     run(Command::new(unpacked.join("install.sh")).arg("from-inside"));
-    for installed in ["by-script", "from-inside"].map(|prefix| folder.path().join(prefix)) {
+    for installed in ["by-script", "from-inside"].map(|prefix| directory.path().join(prefix)) {
         let printed = run(Command::new(installed.join("bin/storeget")).arg("--version"));
         assert_eq!(printed, format!("storeget {version}\n"));
         assert!(installed.join("share/man/man1/storeget.1").is_file());
@@ -169,13 +172,13 @@ fn nodes_of_the_entry_point_that_start_at_once_form_one_store() {
         Ok(namespace) => namespace,
         Err(e) => return skip(format!("no network namespaces can be created: {e}")),
     };
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let start = |number: u8| {
         let (address, port) = (format!("10.99.1.{number}"), format!("990{number}"));
         let mut node = namespace.tool(STORE_NODE);
         node.env("ADVERTISE", &address).env("PORT", port);
         node.env("THRIFTY_PEER", "10.99.1.1:9901,10.99.1.2:9902");
-        node.env("DATA", folder.path().join(&address))
+        node.env("DATA", directory.path().join(&address))
             .env("PATH", path());
         NodeProcess::spawn_command(node, format!("store-node at {address}"))
     };
@@ -194,7 +197,7 @@ fn nodes_of_the_entry_point_that_start_at_once_form_one_store() {
             .last()
             .is_some_and(|line| line.contains("2 of 3 copies"))
     });
-    let kept = |node: &NodeProcess| folder.path().join(node.location.address()).exists();
+    let kept = |node: &NodeProcess| directory.path().join(node.location.address()).exists();
     assert!(nodes.iter().all(kept));
     for node in &mut nodes {
         node.signal("TERM");

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use thrifty_p2p::locator::{BaseSyncClient, TBaseSyncClient};
 use thrifty_p2p::rpc::dialer::call;
 
-/// The folder of the examples in Python.
+/// The directory of the examples in Python.
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/python");
 
 const CLIENT: &str = r#"
@@ -141,7 +141,7 @@ with Client(at, tls=context) as store:
     print(store.get(b"b"))
 "#;
 
-/// A Python that has the package `thrift`, and a folder with generated stubs. None, with a message,
+/// A Python that has the package `thrift`, and a directory with generated stubs. None, with a message,
 /// if a tool is missing.
 fn python() -> Option<(String, TempDir)> {
     let python = std::env::var("THRIFTY_PYTHON").unwrap_or_else(|_| "python3".into());
@@ -155,15 +155,15 @@ fn python() -> Option<(String, TempDir)> {
         skip("needs the Thrift compiler and a Python with the package thrift");
         return None;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let interface = Path::new(env!("CARGO_MANIFEST_DIR")).join("thrift/diststore.thrift");
     let mut compiler = Command::new("thrift");
     compiler
         .args(["-r", "--gen", "py", "-out"])
-        .arg(folder.path())
+        .arg(directory.path())
         .arg(interface);
     assert!(compiler.status().unwrap().success());
-    Some((python, folder))
+    Some((python, directory))
 }
 
 /// The output of a Python program.
@@ -206,13 +206,15 @@ fn a_python_client_writes_reads_and_lists_nodes() {
     });
 }
 
-/// Runs a module of the package's tests, which are in the folder `python` and start their own nodes.
+/// Runs a module of the package's tests, which are in the directory `python` and start their own nodes.
 fn package_passes(module: &str) {
     let Some((python, stubs)) = python() else {
         return;
     };
     let made = Certificates::new();
-    let programs = Path::new(common::program("storeserver")).parent().unwrap();
+    let commands = Path::new(common::command_path("storeserver"))
+        .parent()
+        .unwrap();
     let arguments = ["600", &python, "-m", "unittest", "-v", module];
     let output = command("timeout", &stubs, &arguments)
         .current_dir(concat!(
@@ -220,7 +222,7 @@ fn package_passes(module: &str) {
             "/tests/examples/python"
         ))
         .env("PYTHONPATH", EXAMPLES)
-        .env("PROGRAMS", programs)
+        .env("PROGRAMS", commands)
         .env("CERTIFICATES", made.path(""))
         .output();
     let (status, report) = ended(&output.unwrap());

@@ -81,8 +81,8 @@ fn scaling_prints_the_reads_by_one_and_by_two_threads() {
 
 #[test]
 fn certificates_makes_what_a_node_and_its_clients_need_and_keeps_the_ca() {
-    let folder = tempfile::tempdir().unwrap();
-    let made = folder.path().join("made");
+    let directory = tempfile::tempdir().unwrap();
+    let made = directory.path().join("made");
     let made = made.to_str().unwrap();
     example("certificates", &[made, "one", "--client", "me"]);
     let read = |file: &str| std::fs::read_to_string(format!("{made}/{file}")).unwrap();

@@ -10,12 +10,12 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
 use crate::common::namespace::Namespace;
-use crate::common::{NodeProcess, SOON, eventually, program, skip};
+use crate::common::{NodeProcess, SOON, command_path, eventually, skip};
 
-/// Starts a program as process 1 of a namespace. Signals to it are for [`signal_first`].
+/// Starts a command as process 1 of a namespace. Signals to it are for [`signal_first`].
 fn start_first(name: &str, arguments: &[&str]) -> NodeProcess {
     let mut command = Command::new("unshare");
-    command.args(["--pid", "--fork", "--kill-child", program(name)]);
+    command.args(["--pid", "--fork", "--kill-child", command_path(name)]);
     command.args(arguments);
     NodeProcess::spawn_command(command, format!("{name} as process 1"))
 }
@@ -114,16 +114,16 @@ impl Names {
         Ok(Names { namespace, files })
     }
 
-    /// From now on this name resolves, also in programs that run.
+    /// From now on this name resolves, also in commands that run.
     fn add(&self, name: &str) {
         let hosts = format!("127.0.0.1 localhost {name}\n");
         fs::write(self.files.join("hosts"), hosts).unwrap();
     }
 
-    fn start(&self, program: &str, arguments: &[&str]) -> NodeProcess {
-        let mut command = self.namespace.command(program);
+    fn start(&self, name: &str, arguments: &[&str]) -> NodeProcess {
+        let mut command = self.namespace.command(name);
         command.args(arguments).stdin(Stdio::null());
-        NodeProcess::spawn_command(command, format!("{program} {}", arguments.join(" ")))
+        NodeProcess::spawn_command(command, format!("{name} {}", arguments.join(" ")))
     }
 }
 

@@ -15,19 +15,20 @@ use crate::common::namespace::Namespace;
 use crate::common::network::free_port;
 use crate::common::raw::{connect, reply_to};
 use crate::common::stores::{Stores, stats};
-use crate::common::{NodeProcess, SOON, eventually, program, skip};
+use crate::common::{NodeProcess, SOON, command_path, eventually, skip};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::ServerStats;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{BaseSyncClient, TBaseSyncClient};
 use thrifty_p2p::rpc::dialer::call;
 
-/// A command that runs a program by a shell: after the commands `before`, with the redirections
-/// `redirections`.
+/// Returns a `Command` for a shell that runs the script `before`, and then our command `name` with `redirections`.
 fn shell(before: &str, redirections: &str, name: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("sh");
     let script = format!("{before} exec \"$0\" \"$@\" {redirections}");
-    command.args(["-c", &script, program(name)]).args(arguments);
+    command
+        .args(["-c", &script, command_path(name)])
+        .args(arguments);
     command
 }
 
@@ -122,12 +123,12 @@ fn with_threads(count: usize) -> Option<Command> {
     command.args([
         "prlimit",
         &format!("--nproc={count}"),
-        program("storeserver"),
+        command_path("storeserver"),
     ]);
     let mut trial = Command::new("setpriv");
     trial
         .arg(format!("--reuid={UNUSED_USER}"))
-        .args([program("storeserver"), "--version"]);
+        .args([command_path("storeserver"), "--version"]);
     let can = trial.output().is_ok_and(|output| output.status.success());
     can.then_some(command)
 }
@@ -193,7 +194,7 @@ fn a_client_that_cannot_write_its_output_reports_it_and_exits_with_4() {
     ];
     for arguments in calls {
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let mut command = Command::new(program(arguments[0]));
+        let mut command = Command::new(command_path(arguments[0]));
         command.args(&arguments[1..]).stdout(full);
         let output = command.stderr(Stdio::piped()).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -329,10 +330,10 @@ fn the_systemd_unit_uses_options_that_exist() {
     if checked.is_err() {
         return skip("systemd-analyze is not installed");
     }
-    // It fails if the program is not where the unit says.
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("storeserver.service");
-    let mut here = unit.replace(words[0], program("storeserver"));
+    // It fails if `storeserver` is not where the unit says.
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("storeserver.service");
+    let mut here = unit.replace(words[0], command_path("storeserver"));
     // The settings that the comments recommend are checked too.
     let recommended = unit.lines().filter_map(|line| line.strip_prefix("#   "));
     for line in recommended.filter(|line| !line.starts_with("OPTIONS=")) {
@@ -340,13 +341,13 @@ fn the_systemd_unit_uses_options_that_exist() {
         here += &format!("{line}\n");
     }
     fs::write(&path, here).unwrap();
-    let errors = File::create(folder.path().join("errors")).unwrap();
+    let errors = File::create(directory.path().join("errors")).unwrap();
     let verify = Command::new("systemd-analyze")
         .arg("verify")
         .arg(&path)
         .stderr(errors)
         .status();
-    let stderr = fs::read_to_string(folder.path().join("errors")).unwrap();
+    let stderr = fs::read_to_string(directory.path().join("errors")).unwrap();
     let complaints: Vec<&str> = stderr
         .lines()
         .filter(|line| line.contains("storeserver"))

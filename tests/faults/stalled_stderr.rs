@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::common::network::free_port;
-use crate::common::{SOON, eventually, program};
+use crate::common::{SOON, command_path, eventually};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::StoreSyncClient;
 use thrifty_p2p::location::Location;
@@ -28,7 +28,7 @@ impl Drop for Stalled {
 fn a_node_serves_and_ends_while_its_stderr_is_stalled() {
     let location = Location::new("127.0.0.1", free_port()).unwrap();
     let port = location.port().to_string();
-    let child = Command::new(program("storeserver"))
+    let child = Command::new(command_path("storeserver"))
         .args(["--bootstrap", "--advertise", "127.0.0.1", "--port", &port])
         .env("RUST_LOG", "debug")
         .stdin(Stdio::null())

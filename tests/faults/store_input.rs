@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use crate::common::raw::{connect, message, reply_to};
 use crate::common::stores::{Stores, stats};
-use crate::common::{NodeProcess, peak_kilobytes, program, resident_kilobytes};
+use crate::common::{NodeProcess, command_path, peak_kilobytes, resident_kilobytes};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{
     self, Copy, Cursor, NodeId, Phase, Pull, RebalanceStatus, Refused, StoreSyncClient,
@@ -483,7 +483,7 @@ fn unusual_keys() -> Vec<Vec<u8>> {
 
 fn run_with_bytes(name: &str, options: &[&str], bytes: &[&[u8]]) -> Output {
     let bytes = bytes.iter().map(|b| OsString::from_vec(b.to_vec()));
-    Command::new(program(name))
+    Command::new(command_path(name))
         .args(options)
         .args([OsStr::new("--")])
         .args(bytes)
@@ -512,7 +512,7 @@ fn keys_of_any_bytes_are_distinct_on_every_node() {
 }
 
 #[test]
-fn the_programs_accept_keys_and_values_of_any_bytes_without_a_nul() {
+fn the_commands_accept_keys_and_values_of_any_bytes_without_a_nul() {
     let stores = Stores::start(2, &[]);
     let [one, other] = [0, 1].map(|index: usize| stores.nodes[index].at());
     let keys: Vec<_> = unusual_keys()

@@ -1,6 +1,6 @@
 //! Tests that our ring has exactly the same points as the original's.
 //!
-//! The vectors were recorded from the original. `RING_VECTORS` names a folder with other vectors
+//! The vectors were recorded from the original. `RING_VECTORS` names a directory with other vectors
 //! of the same format.
 
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use thrifty_p2p::hash_ring::{HashRing, point};
 
 fn rows(file: &str) -> Vec<Vec<String>> {
-    let folder = std::env::var_os("RING_VECTORS").map_or_else(
+    let directory = std::env::var_os("RING_VECTORS").map_or_else(
         || PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data"),
         PathBuf::from,
     );
-    let path = folder.join(file);
+    let path = directory.join(file);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     text.lines()
         .filter(|line| !line.starts_with('#') && !line.is_empty())

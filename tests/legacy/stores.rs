@@ -10,7 +10,7 @@ use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::call;
 
-/// How long a program may take for one key in a settled network.
+/// How long a command may take for one key in a settled network.
 const CALL_BOUND: Duration = Duration::from_secs(5);
 
 /// Starts a store that joins through `peer`, and waits until all have each other on their rings.
@@ -26,7 +26,7 @@ fn some_pairs() -> Vec<(String, String)> {
     (0..40).map(pair).collect()
 }
 
-/// Puts every pair with the program `storeput`, through each of `nodes` in turn.
+/// Puts every pair with the command `storeput`, through each of `nodes` in turn.
 fn put_through(nodes: &[&NodeProcess], pairs: &[(String, String)]) {
     for ((key, value), node) in pairs.iter().zip(nodes.iter().cycle()) {
         let began = Instant::now();
@@ -46,7 +46,7 @@ fn put_through(nodes: &[&NodeProcess], pairs: &[(String, String)]) {
     }
 }
 
-/// Checks that the program `storeget` finds every pair through each of `nodes`, without delay.
+/// Checks that the command `storeget` finds every pair through each of `nodes`, without delay.
 fn check_readable(nodes: &[&NodeProcess], pairs: &[(String, String)]) {
     let mut slowest = Duration::ZERO;
     for node in nodes {

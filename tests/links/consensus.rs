@@ -32,13 +32,13 @@ fn a_member_returns_with_its_promises_and_does_not_start_with_damaged_ones() {
     let Some(hosts) = Hosts::create_or_skip(2) else {
         return;
     };
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let spawn = |host: usize| {
         let options = [
             "--on-split",
             "stop",
             "--data",
-            folders[host].path().to_str().unwrap(),
+            directories[host].path().to_str().unwrap(),
         ];
         hosts.spawn_store(host, host.checked_sub(1), &options)
     };
@@ -56,7 +56,7 @@ fn a_member_returns_with_its_promises_and_does_not_start_with_damaged_ones() {
         nodes[1].at()
     ));
 
-    let path = folders[1].path().join("promises");
+    let path = directories[1].path().join("promises");
     let promises = fs::read(&path).unwrap();
     fs::write(&path, &promises[..promises.len() - 1]).unwrap();
     let mut damaged = spawn(1);

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::network::{spawn_joiner, start_bootstrap, start_network};
-use crate::common::{NodeProcess, SOON, eventually, program};
+use crate::common::{NodeProcess, SOON, command_path, eventually};
 use serde_json::Value;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
@@ -226,7 +226,7 @@ struct Following {
 
 impl Following {
     fn start(node: &NodeProcess, options: &[&str]) -> Following {
-        let mut child = Command::new(program("locationstatus"))
+        let mut child = Command::new(command_path("locationstatus"))
             .args([&["-h", node.at(), "--follow"], options].concat())
             .stdout(Stdio::piped())
             .spawn()
@@ -327,7 +327,7 @@ fn following_begins_with_the_last_events_and_ends_with_its_reader() {
     let nodes = start_network(2);
     let added = format!("added {}", nodes[1].at());
     nodes[0].wait_for(&added);
-    let mut child = Command::new(program("locationstatus"))
+    let mut child = Command::new(command_path("locationstatus"))
         .args(["-h", nodes[0].at(), "--follow", "--timeout", "30"])
         .stdout(Stdio::piped())
         .spawn()

@@ -30,7 +30,7 @@ fn keys(value: &Value) -> BTreeSet<&String> {
 }
 
 #[test]
-fn the_status_is_that_of_the_program_and_what_only_this_node_knows() {
+fn the_status_is_that_of_the_command_and_what_only_this_node_knows() {
     let stores = Stores::start(3, &HTTP);
     for node in &stores.nodes {
         let mut shown = get_json(&http_of(node), "/status.json");
@@ -290,8 +290,8 @@ fn full_memory_is_shown_until_keys_are_deleted() {
 
 #[test]
 fn a_store_with_a_directory_shows_what_its_disk_does() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let options = ["--bootstrap", "--data", data.to_str().unwrap()];
     let node = NodeProcess::start("storeserver", &[&options[..], &HTTP].concat());
     let text = || get(&http_of(&node), "/metrics").body;
@@ -399,7 +399,7 @@ fn without_a_certificate_of_the_network_nothing_is_shown_under_tls() {
 }
 
 #[test]
-fn a_port_in_use_ends_the_program_with_a_sentence() {
+fn a_port_in_use_ends_the_command_with_a_sentence() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let output = run("location", &["--bootstrap", "--port", "0", "--http", &port]);

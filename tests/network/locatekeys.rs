@@ -8,7 +8,7 @@ use std::thread;
 use crate::common::legacy::LegacyNode;
 use crate::common::namespace::Namespace;
 use crate::common::network::all_agree;
-use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run_with_input};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, pipe, run_with_input};
 use crate::local_methods::{FAR, NEAR, two_hosts};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -62,7 +62,7 @@ impl Drop for Serving {
 }
 
 #[test]
-fn a_node_of_the_library_has_the_share_that_the_program_prints() {
+fn a_node_of_the_library_has_the_share_that_the_command_prints() {
     let first = NodeProcess::start("location", &["--bootstrap", "--tag=weight=3"]);
     let Serving(node) = &Serving::start(first.location.clone());
     let options = [
@@ -185,7 +185,7 @@ struct Follower(Child);
 
 impl Follower {
     fn start(options: &[&str], output: impl Into<Stdio>) -> Follower {
-        let mut command = Command::new(program("locatekeys"));
+        let mut command = Command::new(command_path("locatekeys"));
         command.arg("--follow").args(options).stdin(Stdio::piped());
         let follower = Follower(command.stdout(output).spawn().unwrap());
         follower

@@ -12,7 +12,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use crate::common::authority::Role;
 use crate::common::certificates::{Certificates, DAY, start_bootstrap, with};
 use crate::common::http::{http_of, metric};
-use crate::common::{NodeProcess, SOON, ended, eventually, pipe, program, run, skip};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, pipe, run, skip};
 
 /// Replaces the nodes' certificate, and returns when the new one expires, in seconds since 1970.
 fn renew(certificates: &Certificates, lifetime: Duration) -> u64 {
@@ -173,7 +173,7 @@ fn a_peer_with_an_expired_certificate_does_not_stop_a_join_through_another_peer(
 fn a_node_does_not_start_without_tls_if_systemd_has_passed_it_certificates() {
     let certificates = Certificates::new();
     // Nothing listens at this peer, so a node that ignored the files would exit with status 3.
-    let mut node = Command::new(program("storeserver"));
+    let mut node = Command::new(command_path("storeserver"));
     node.args(["--bind", "127.0.0.1", "-p", "0", "-h", "127.0.0.1:1"]);
     node.env("CREDENTIALS_DIRECTORY", certificates.path(""));
     let (status, stderr) = ended(&node.output().unwrap());

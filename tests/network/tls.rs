@@ -47,9 +47,9 @@ fn a_store_under_tls_keeps_a_written_value_when_a_node_is_killed() {
     let first = start_bootstrap("storeserver", &certificates);
     let mut second = NodeProcess::start("storeserver", &with(&["-h", first.at()], &node));
     let third = NodeProcess::start("storeserver", &with(&["-h", second.at()], &node));
-    let run_at = |program: &str, at: &NodeProcess, arguments: &[&str]| {
+    let run_at = |command: &str, at: &NodeProcess, arguments: &[&str]| {
         let host = ["-h", at.at()];
-        run(program, &with(&[&host[..], arguments].concat(), &client))
+        run(command, &with(&[&host[..], arguments].concat(), &client))
     };
     let settled = |nodes: usize| {
         eventually("the store is settled", SOON, || {
@@ -60,7 +60,7 @@ fn a_store_under_tls_keeps_a_written_value_when_a_node_is_killed() {
         });
     };
     settled(3);
-    for (program, arguments) in [
+    for (command, arguments) in [
         ("storeprimer", &[][..]),
         ("storeput", &["key", "value"]),
         ("locationstatus", &[]),
@@ -73,8 +73,8 @@ fn a_store_under_tls_keeps_a_written_value_when_a_node_is_killed() {
             &["--routing", "direct", "--seconds", "1", "--keys", "9"],
         ),
     ] {
-        let output = run_at(program, &first, arguments);
-        assert!(output.status.success(), "{program}: {:?}", ended(&output));
+        let output = run_at(command, &first, arguments);
+        assert!(output.status.success(), "{command}: {:?}", ended(&output));
     }
     second.kill();
     let got = run_at("storeget", &first, &["key"]);
@@ -241,7 +241,7 @@ fn a_node_with_a_client_certificate_does_not_start() {
 }
 
 #[test]
-fn programs_with_and_without_tls_report_that_only_one_side_has_it() {
+fn commands_with_and_without_tls_report_that_only_one_side_has_it() {
     let certificates = Certificates::new();
     let (plain, secure) = (
         NodeProcess::start_bootstrap("storeserver"),
@@ -315,7 +315,7 @@ fn tls_needs_all_three_files_and_each_must_be_valid() {
         ),
     ] {
         for name in ["storeserver", "storeget"] {
-            let mut command = Command::new(common::program(name));
+            let mut command = Command::new(common::command_path(name));
             let given = [certificate, key, authority];
             let names = ["THRIFTY_TLS_CERT", "THRIFTY_TLS_KEY", "THRIFTY_TLS_CA"];
             for (variable, value) in names.iter().zip(given) {

@@ -21,8 +21,8 @@ use thrifty_p2p::node::Node;
 /// Would run a script if it were taken for HTML.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>";
 
-fn json_of(program: &str, node: &NodeProcess) -> Value {
-    let printed = run(program, &["-h", node.at(), "--json"]).stdout;
+fn json_of(command: &str, node: &NodeProcess) -> Value {
+    let printed = run(command, &["-h", node.at(), "--json"]).stdout;
     serde_json::from_slice(&printed).unwrap()
 }
 
@@ -55,8 +55,8 @@ fn every_status_shows_the_tags_of_all_nodes() {
         tags_in(&json_of("locationstatus", &second), "members") == expected
             && tags_in(&json_of("storestatus", &second), "nodes") == expected
     });
-    for program in ["locationstatus", "storestatus"] {
-        let table = String::from_utf8(run(program, &["-h", second.at()]).stdout).unwrap();
+    for command in ["locationstatus", "storestatus"] {
+        let table = String::from_utf8(run(command, &["-h", second.at()]).stdout).unwrap();
         let mut lines = table.lines();
         assert!(lines.next().unwrap().ends_with("TAGS"), "{table}");
         let line = lines.find(|line| line.starts_with(first.at())).unwrap();
@@ -73,7 +73,7 @@ fn every_status_shows_the_tags_of_all_nodes() {
 #[test]
 fn bad_tags_are_refused_at_the_start_with_a_sentence() {
     let long = format!("a={}", "x".repeat(4096));
-    for program in ["location", "storeserver"] {
+    for command in ["location", "storeserver"] {
         for (tags, part) in [
             (["zone"].as_slice(), "write NAME=VALUE"),
             (&["=b1"], "not a valid tag name"),
@@ -83,7 +83,7 @@ fn bad_tags_are_refused_at_the_start_with_a_sentence() {
         ] {
             let mut arguments = vec!["--port", "0", "--bootstrap"];
             tags.iter().for_each(|tag| arguments.extend(["--tag", tag]));
-            let (status, stderr) = ended(&run(program, &arguments));
+            let (status, stderr) = ended(&run(command, &arguments));
             assert_eq!(status, Some(2), "{stderr}");
             assert!(stderr.contains(part), "{stderr}");
         }

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::{NodeProcess, SOON, ended, program, run, run_with_input, skip};
+use crate::common::{NodeProcess, SOON, command_path, ended, run, run_with_input, skip};
 use crate::shell::Shell;
 use clap::{Args, FromArgMatches};
 use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::hash_ring::point;
 
-const PROGRAMS: [&str; 15] = [
+const COMMANDS: [&str; 15] = [
     "location",
     "storeserver",
     "storeput",
@@ -33,25 +33,25 @@ const PROGRAMS: [&str; 15] = [
     "locatekeys",
 ];
 
-/// The stdout of a program that has ended with this status.
+/// The stdout of a command that has ended with this status.
 fn printed(output: Output, status: i32) -> String {
     let (code, stderr) = ended(&output);
     assert_eq!(code, Some(status), "{stderr}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs a shell command in which `$p` is the path of a program, with `-h` and a node.
+/// Runs a shell script in which `$p` is the path of a command, with `-h` and a node.
 fn shell(name: &str, node: &NodeProcess, line: &str) -> Output {
     let mut shell = Command::new("sh");
     shell
         .args(["-c", line])
-        .env("p", program(name))
+        .env("p", command_path(name))
         .env("n", node.at());
     shell.output().unwrap()
 }
 
 #[test]
-fn a_program_whose_stdout_or_stdin_is_closed_exits_with_4_and_stores_nothing() {
+fn a_command_whose_stdout_or_stdin_is_closed_exits_with_4_and_stores_nothing() {
     let node = NodeProcess::start_bootstrap("storeserver");
     printed(run("storeput", &["-h", node.at(), "a", "apple"]), 0);
     for (name, line, closed) in [
@@ -163,7 +163,10 @@ fn a_script_counts_with_conditional_writes() {
     done"#;
     let count = || {
         let mut shell = Command::new("sh");
-        let env = [("p", program("storeput")), ("get", program("storeget"))];
+        let env = [
+            ("p", command_path("storeput")),
+            ("get", command_path("storeget")),
+        ];
         shell.args(["-c", line]).envs(env).env("n", node.at());
         shell.status().unwrap().code()
     };
@@ -203,8 +206,8 @@ fn several_keys_are_read_from_arguments_and_from_a_file() {
         "{bad:?}"
     );
     assert_eq!(printed(bad, 2), "", "nothing is read");
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("keys");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("keys");
     std::fs::write(&file, "a\n").unwrap();
     let from = get(&["--json", "--keys-from", file.to_str().unwrap()], b"");
     assert!(printed(from, 0).contains(r#""key":"a""#));
@@ -214,8 +217,8 @@ fn several_keys_are_read_from_arguments_and_from_a_file() {
 fn a_value_is_read_from_a_file_and_two_at_signs_are_one() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let host = ["-h", node.at()];
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("value");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("value");
     let bytes: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
     std::fs::write(&file, &bytes).unwrap();
     let put = |value: &str| run("storeput", &[&host[..], &["k", value]].concat());
@@ -236,7 +239,7 @@ fn a_value_is_read_from_a_file_and_two_at_signs_are_one() {
 }
 
 #[test]
-fn a_program_without_a_result_in_time_exits_with_4() {
+fn a_command_without_a_result_in_time_exits_with_4() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = silent.local_addr().unwrap().to_string();
     let began = Instant::now();
@@ -251,9 +254,9 @@ fn a_program_without_a_result_in_time_exits_with_4() {
 }
 
 #[test]
-fn the_timeout_ends_a_program_that_waits_for_its_input() {
+fn the_timeout_ends_a_command_that_waits_for_its_input() {
     let shell = &Shell::new();
-    // Reading the first blocks, because `<>` makes the program a writer too. Opening the second blocks.
+    // Reading the first blocks, because `<>` makes the command a writer too. Opening the second blocks.
     shell.run(0, "mkfifo silent unopened");
     thread::scope(|scope| {
         for command in [
@@ -281,13 +284,13 @@ fn storestatus_waits_until_its_timeout_for_a_name_that_does_not_resolve() {
 
 #[test]
 fn a_traced_value_is_printed_although_nobody_reads_stderr() {
-    // The only reader of the pipe is closed before the program starts.
+    // The only reader of the pipe is closed before the command starts.
     let line = "storeput a apple; mkfifo pipe; storeget --trace a 3<>pipe 2>pipe 3<&-";
     assert_eq!(Shell::new().run(0, line).0, "apple\n");
 }
 
 #[test]
-fn the_peer_is_only_once_among_the_nodes_that_a_program_tries() {
+fn the_peer_is_only_once_among_the_nodes_that_a_command_tries() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let command = ClientOptions::augment_args(clap::Command::new("client")).disable_help_flag(true);
     let matches = command.try_get_matches_from(["client", "-h", node.at()]);
@@ -376,7 +379,7 @@ fn no_color_turns_the_colors_of_a_terminal_off() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let logged = |no_color: &str| {
         let mut terminal = Command::new("script");
-        let command = format!("{} -v -h {} no", program("storeget"), node.at());
+        let command = format!("{} -v -h {} no", command_path("storeget"), node.at());
         terminal
             .args(["-qec", &command, "/dev/null"])
             .env("NO_COLOR", no_color);
@@ -394,20 +397,20 @@ fn no_color_turns_the_colors_of_a_terminal_off() {
 }
 
 #[test]
-fn the_install_script_installs_each_program_with_its_man_page_and_completions() {
-    let folder = tempfile::tempdir().unwrap();
+fn the_install_script_installs_each_command_with_its_man_page_and_completions() {
+    let directory = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/install.sh");
-    let built = Path::new(program("location")).parent().unwrap();
+    let built = Path::new(command_path("location")).parent().unwrap();
     let mut install = Command::new(script);
     let output = install
-        .arg(folder.path())
+        .arg(directory.path())
         .env("PROGRAMS", built)
         .output()
         .unwrap();
     printed(output, 0);
-    let read = |path: String| std::fs::read_to_string(folder.path().join(path)).unwrap();
-    for name in PROGRAMS {
-        assert!(folder.path().join("bin").join(name).exists(), "{name}");
+    let read = |path: String| std::fs::read_to_string(directory.path().join(path)).unwrap();
+    for name in COMMANDS {
+        assert!(directory.path().join("bin").join(name).exists(), "{name}");
         let help = printed(run(name, &["--help"]), 0);
         let manual = read(format!("share/man/man1/{name}.1")).replace('\\', "");
         assert!(

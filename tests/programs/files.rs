@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run, skip};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run, skip};
 use crate::shell::Shell;
 
 /// Keys and values that some format could get wrong, sorted.
@@ -182,7 +182,7 @@ fn a_pair_that_has_expired_deletes_its_key_if_that_is_asked_for() {
 }
 
 #[test]
-fn what_one_program_prints_the_next_one_takes() {
+fn what_one_command_prints_the_next_one_takes() {
     let shell = Shell::new();
     shell.write("f", AWKWARD);
     for list in ["storelist", "storelist --long", "storelist --json"] {
@@ -225,7 +225,7 @@ fn several_keys_and_a_prefix_are_deleted_and_no_others() {
 #[test]
 fn a_load_that_is_interrupted_says_how_far_it_came() {
     let node = NodeProcess::start_bootstrap("storeserver");
-    let mut load = Command::new(program("storeload"));
+    let mut load = Command::new(command_path("storeload"));
     load.args(["-h", node.at()])
         .stdin(Stdio::piped())
         .stderr(Stdio::piped());
@@ -278,9 +278,9 @@ fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
     if !shell.run(0, probe).0.is_empty() {
         return skip("a mount needs root and unshare");
     }
-    for folder in ["true", "mount --bind -o ro d d"] {
+    for setup in ["true", "mount --bind -o ro d d"] {
         shell.write("outer", "a longer dump of yesterday\n");
-        let dump = format!("{folder}; mount --bind outer d/inner; storedump d/inner");
+        let dump = format!("{setup}; mount --bind outer d/inner; storedump d/inner");
         let line = format!("storeput a 1; unshare -m sh -ec '{dump}'; cat outer; ls d");
         assert_eq!(shell.run(0, &line).0, "a\t1\ninner\n");
         shell.run(4, &format!("storedel a; unshare -m sh -ec '{dump}'"));

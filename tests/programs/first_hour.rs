@@ -11,13 +11,13 @@ use thrifty_p2p::hash_ring::HashRing;
 use crate::common::authority::Role;
 use crate::common::certificates::{Certificates, DAY};
 use crate::common::network::locations;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run, run_with_input};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run, run_with_input};
 
 fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// A program with a peer, run to its end; its status must be this one.
+/// A command with a peer, run to its end; its status must be this one.
 fn at(node: &NodeProcess, status: i32, name: &str, arguments: &[&str]) -> (String, String) {
     let output = run(name, &[&["-h", node.at()], arguments].concat());
     let (code, stderr) = ended(&output);
@@ -54,7 +54,7 @@ fn an_answer_that_cannot_be_written_is_told() {
     };
     for name in ["storeget", "storestatus", "storedump", "storelist"] {
         let key = ["a"].into_iter().filter(|_| name == "storeget");
-        let mut command = Command::new(program(name));
+        let mut command = Command::new(command_path(name));
         let output = command
             .args(["-h", node.at()])
             .args(key)
@@ -91,14 +91,14 @@ fn two_signals_at_once_are_one_and_a_node_hands_over() {
 
 #[test]
 fn a_dump_that_breaks_off_leaves_the_file_of_the_last_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pairs.tsv");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("pairs.tsv");
     let path = file.to_str().unwrap();
     let mut node = NodeProcess::start_bootstrap("storeserver");
     at(&node, 0, "storeput", &["a", "apple"]);
     at(&node, 0, "storedump", &[path]);
     assert_eq!(fs::read_to_string(&file).unwrap(), "a\tapple\n");
-    let names = || fs::read_dir(folder.path()).unwrap().count();
+    let names = || fs::read_dir(directory.path()).unwrap().count();
     assert_eq!(names(), 1, "nothing else is left");
     // A value that fills the pipe, so that the dump is under way when the node ends.
     let big = "x".repeat(1 << 20);
@@ -107,7 +107,7 @@ fn a_dump_that_breaks_off_leaves_the_file_of_the_last_one() {
     assert!(loaded.status.success());
     let limit = format!(
         "ulimit -f 2048; exec {} -h {} {path}",
-        program("storedump"),
+        command_path("storedump"),
         node.at()
     );
     let mut shell = Command::new("sh");
@@ -134,7 +134,7 @@ fn the_peer_is_taken_from_the_environment_and_a_port_may_be_left_out() {
     let node = NodeProcess::start_bootstrap("storeserver");
     at(&node, 0, "storeput", &["a", "apple"]);
     let get = |peer: &str| {
-        let mut command = Command::new(program("storeget"));
+        let mut command = Command::new(command_path("storeget"));
         command.arg("a").env("THRIFTY_PEER", peer).output().unwrap()
     };
     assert_eq!(text(&get(node.at())), "apple\n");
@@ -147,17 +147,17 @@ fn the_peer_is_taken_from_the_environment_and_a_port_may_be_left_out() {
 }
 
 #[test]
-fn a_program_goes_on_with_another_node_when_its_own_dies() {
+fn a_command_goes_on_with_another_node_when_its_own_dies() {
     let mut first = NodeProcess::start_bootstrap("storeserver");
     let others = [(); 2].map(|()| NodeProcess::start("storeserver", &["-h", first.at()]));
     let wait = ["--wait", "--timeout", "20"];
     at(&first, 0, "storestatus", &wait);
     at(&first, 0, "storeprimer", &[]);
-    let folder = tempfile::tempdir().unwrap();
-    let keys = folder.path().join("keys");
+    let directory = tempfile::tempdir().unwrap();
+    let keys = directory.path().join("keys");
     let letters = ('A'..='Z').cycle().take(26_000);
     fs::write(&keys, letters.map(|c| format!("{c}\n")).collect::<String>()).unwrap();
-    let mut reader = Command::new(program("storeget"));
+    let mut reader = Command::new(command_path("storeget"));
     reader.args(["-h", first.at(), "--keys-from", keys.to_str().unwrap()]);
     let mut reader = reader.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(reader.stdout.take().unwrap()).lines();
@@ -210,7 +210,7 @@ fn storestatus_waits_no_longer_for_nodes_that_are_not_there_and_a_timeout_names_
 }
 
 #[test]
-fn a_node_leaves_when_a_program_asks_it_to() {
+fn a_node_leaves_when_a_command_asks_it_to() {
     let first = NodeProcess::start_bootstrap("storeserver");
     let mut second = NodeProcess::start("storeserver", &["-h", first.at()]);
     at(&second, 0, "storeput", &["a", "apple"]);
@@ -243,7 +243,7 @@ fn locationstatus_names_the_owner_of_a_key() {
 }
 
 #[test]
-fn each_help_names_only_the_exit_statuses_of_its_program() {
+fn each_help_names_only_the_exit_statuses_of_its_command() {
     for (name, statuses) in [
         ("location", "0 2 3 4 130"),
         ("storeserver", "0 2 3 4 130"),
@@ -293,7 +293,7 @@ fn a_client_that_hears_no_reply_to_its_connection_says_so_within_a_second() {
 }
 
 #[test]
-fn a_certificate_that_expires_soon_is_told_by_each_program_that_shows_it() {
+fn a_certificate_that_expires_soon_is_told_by_each_command_that_shows_it() {
     let certificates = Certificates::new();
     let until = SystemTime::now() + 5 * DAY - Duration::from_secs(3600);
     certificates

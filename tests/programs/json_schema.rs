@@ -48,11 +48,11 @@ fn check(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks each line, or all, of what a program prints.
-fn conforms(program: &str, schema: &str, arguments: &[&str], is_lines: bool) {
+/// Checks each line, or all, of what a command prints.
+fn conforms(command: &str, schema: &str, arguments: &[&str], is_lines: bool) {
     let schema: Value = serde_json::from_str(schema).unwrap();
-    assert_eq!(schema["title"], program);
-    let printed = String::from_utf8(run(program, arguments).stdout).unwrap();
+    assert_eq!(schema["title"], command);
+    let printed = String::from_utf8(run(command, arguments).stdout).unwrap();
     let texts: Vec<&str> = if is_lines {
         printed.lines().collect()
     } else {
@@ -61,27 +61,27 @@ fn conforms(program: &str, schema: &str, arguments: &[&str], is_lines: bool) {
     assert!(!texts.is_empty());
     for text in texts {
         let value: Value = serde_json::from_str(text).unwrap();
-        check(&schema, &value, program).unwrap_or_else(|e| panic!("{e}: {text}"));
+        check(&schema, &value, command).unwrap_or_else(|e| panic!("{e}: {text}"));
         // Each field of the object is needed and typed: the schema is not empty.
         for name in value.as_object().unwrap().keys() {
             let mut less = value.clone();
             less.as_object_mut().unwrap().remove(name);
-            check(&schema, &less, program).expect_err(name);
+            check(&schema, &less, command).expect_err(name);
             let mut other = value.clone();
             other[name] = json!([[1.5]]);
-            check(&schema, &other, program).expect_err(name);
+            check(&schema, &other, command).expect_err(name);
         }
     }
 }
 
 #[test]
-fn the_json_of_each_program_conforms_to_its_schema() {
+fn the_json_of_each_command_conforms_to_its_schema() {
     let first = NodeProcess::start_bootstrap("storeserver");
     let host = ["-h", first.at(), "--json"];
     let put = run("storeput", &["-h", first.at(), "a", "apple"]);
     assert!(put.status.success());
-    let check = |program, schema, arguments: &[&str], is_lines| {
-        conforms(program, schema, &[&host[..], arguments].concat(), is_lines);
+    let check = |command, schema, arguments: &[&str], is_lines| {
+        conforms(command, schema, &[&host[..], arguments].concat(), is_lines);
     };
     let get = include_str!("../../src/guide/schema/storeget.json");
     check("storeget", get, &["a", "missing"], true);

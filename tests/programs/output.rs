@@ -19,7 +19,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The stdout of a program that succeeded.
+/// The stdout of a command that succeeded.
 fn done(output: Output) -> String {
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     stdout(&output)
@@ -148,7 +148,7 @@ fn storetest_reads_what_storeprimer_writes() {
 
 #[test]
 fn h_is_the_host_and_help_has_no_short_option() {
-    for program in [
+    for command in [
         "location",
         "locationstatus",
         "storeserver",
@@ -163,18 +163,18 @@ fn h_is_the_host_and_help_has_no_short_option() {
         "storelist",
         "storebench",
     ] {
-        let help = done(run(program, &["--help"]));
-        assert!(help.contains("-h, --host <PEER>"), "{program}: {help}");
-        assert!(help.contains("Exit status:"), "{program}: {help}");
+        let help = done(run(command, &["--help"]));
+        assert!(help.contains("-h, --host <PEER>"), "{command}: {help}");
+        assert!(help.contains("Exit status:"), "{command}: {help}");
         assert_eq!(
-            code(&run(program, &["-h"])),
+            code(&run(command, &["-h"])),
             2,
-            "{program} took -h for help"
+            "{command} took -h for help"
         );
-        assert_eq!(code(&run(program, &["--no-such-option"])), 2, "{program}");
+        assert_eq!(code(&run(command, &["--no-such-option"])), 2, "{command}");
         assert!(
-            done(run(program, &["--version"])).starts_with(program),
-            "{program}"
+            done(run(command, &["--version"])).starts_with(command),
+            "{command}"
         );
     }
     assert_eq!(code(&run("storeput", &["key"])), 2, "a put needs a value");

@@ -91,9 +91,9 @@ impl Browser {
 
     /// Takes a picture. Returns how wide the page is in it.
     fn picture(&mut self, name: &str, width: u32, height: u32, dark: bool, scale: f64) -> u64 {
-        let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/target/page"));
-        std::fs::create_dir_all(&folder).unwrap();
-        let file = folder.join(name);
+        let directory = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/target/page"));
+        std::fs::create_dir_all(&directory).unwrap();
+        let file = directory.join(name);
         let mut command = json!({ "shot": file, "width": width, "height": height, "dark": dark });
         command["scale"] = scale.into();
         self.command(&command).as_u64().unwrap()
@@ -272,10 +272,10 @@ fn the_page_of_a_node_without_a_quorum_shows_its_keys_and_the_dead_members() {
 
 /// The README's picture is small and, if that is wanted, replaced.
 fn keep_small_picture() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let (taken, kept) = (
-        folder.join("target/page/small.png"),
-        folder.join("examples/page.png"),
+        directory.join("target/page/small.png"),
+        directory.join("examples/page.png"),
     );
     if std::env::var("PAGE_PICTURE").is_ok_and(|how| how == "write") {
         std::fs::copy(&taken, &kept).unwrap();

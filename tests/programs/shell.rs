@@ -6,19 +6,19 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::common::{NodeProcess, ended, program};
+use crate::common::{NodeProcess, command_path, ended};
 
-/// A shell in an empty folder, with the programs and a store of one node.
+/// A shell in an empty directory, with the commands and a store of one node.
 pub struct Shell {
     node: NodeProcess,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Shell {
     pub fn new() -> Shell {
         Shell {
             node: NodeProcess::start_bootstrap("storeserver"),
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
         }
     }
 
@@ -28,21 +28,24 @@ impl Shell {
     }
 
     pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
-        fs::write(self.folder.path().join(name), bytes).unwrap();
+        fs::write(self.directory.path().join(name), bytes).unwrap();
     }
 
     /// Stdout and stderr of a line that ends with this status.
     #[track_caller]
     pub fn run(&self, status: i32, line: &str) -> (String, String) {
-        let programs = Path::new(program("storeload")).parent().unwrap().display();
+        let commands = Path::new(command_path("storeload"))
+            .parent()
+            .unwrap()
+            .display();
         let output = Command::new("sh")
             .args(["-ec", line])
             .env(
                 "PATH",
-                format!("{programs}:{}", std::env::var("PATH").unwrap()),
+                format!("{commands}:{}", std::env::var("PATH").unwrap()),
             )
             .env("THRIFTY_PEER", self.node.at())
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .output()
             .unwrap();
         let (code, stderr) = ended(&output);

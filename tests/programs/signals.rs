@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 use thrifty_p2p::client::StoreClient;
 
-use crate::common::{NodeProcess, SOON, eventually, program, run};
+use crate::common::{NodeProcess, SOON, command_path, eventually, run};
 
 /// A Bash script in a process group of its own, as a terminal would run it.
 struct Script {
@@ -25,12 +25,15 @@ impl Script {
     /// Starts `line`, followed by a command that creates the file `continued`. Stdin stays open.
     fn start(node: &NodeProcess, line: &str) -> Script {
         let directory = tempfile::tempdir().unwrap();
-        let programs = Path::new(program("storeload")).parent().unwrap().display();
+        let commands = Path::new(command_path("storeload"))
+            .parent()
+            .unwrap()
+            .display();
         let output = File::create(directory.path().join("output")).unwrap();
         // Tests that were started in the background ignore SIGINT, and Bash would inherit that.
         let shell = Command::new("env")
             .args(["--default-signal=INT", "bash", "-c"])
-            .arg(format!("PATH={programs}:$PATH; {line}; touch continued"))
+            .arg(format!("PATH={commands}:$PATH; {line}; touch continued"))
             .env("THRIFTY_PEER", node.at())
             .current_dir(&directory)
             .process_group(0)

@@ -285,12 +285,12 @@ fn redis_and_memcached_are_measured_in_turn_with_the_store() {
 #[test]
 fn etcd_is_measured_in_turn_with_the_store_by_values_of_every_size() {
     long_test!();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let ports = [free_port(), free_port()];
     let [clients, peers] = ports.map(|port| format!("http://127.0.0.1:{port}"));
     let cluster = format!("default={peers}");
     let arguments = [
-        ["--data-dir", folder.path().to_str().unwrap()],
+        ["--data-dir", directory.path().to_str().unwrap()],
         ["--listen-client-urls", &clients],
         ["--advertise-client-urls", &clients],
         ["--listen-peer-urls", &peers],

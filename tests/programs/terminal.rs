@@ -10,14 +10,14 @@ use std::thread;
 use std::time::Instant;
 
 use crate::common::stores::Stores;
-use crate::common::{NodeProcess, SOON, eventually, program, run};
+use crate::common::{NodeProcess, SOON, command_path, eventually, run};
 use nix::pty::openpty;
 use nix::sys::signal::Signal;
 use nix::sys::termios::tcgetattr;
 use serde_json::Value;
 use thrifty_p2p::client::StoreClient;
 
-/// A program on a terminal of its own.
+/// A command on a terminal of its own.
 struct OnTerminal {
     child: Child,
     /// The terminal's own side.
@@ -32,7 +32,7 @@ impl OnTerminal {
         let stdio = || Stdio::from(pty.slave.try_clone().unwrap());
         // Only the controlling terminal of a process turns Ctrl-C into a signal.
         let child = Command::new("setsid")
-            .args(["--ctty", program(name)])
+            .args(["--ctty", command_path(name)])
             .args(arguments)
             .stdin(stdio())
             .stdout(stdio())
@@ -118,7 +118,7 @@ fn q_ends_a_watched_status_after_ctrl_s_ctrl_z_and_ctrl_backslash() {
 #[test]
 fn without_a_terminal_a_watched_status_is_a_line_a_second_until_nobody_reads() {
     let node = NodeProcess::start_bootstrap("storeserver");
-    let mut child = Command::new(program("storestatus"))
+    let mut child = Command::new(command_path("storestatus"))
         .args(["-h", node.at(), "--watch"])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -144,7 +144,7 @@ fn without_a_terminal_a_watched_status_is_a_line_a_second_until_nobody_reads() {
 #[test]
 fn a_watched_status_goes_on_when_its_node_ends() {
     let mut stores = Stores::start(2, &[]);
-    let mut child = Command::new(program("storestatus"))
+    let mut child = Command::new(command_path("storestatus"))
         .args(["-h", stores.nodes[1].at(), "--watch"])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -5,7 +5,7 @@ use std::env;
 use std::process::Command;
 
 use crate::common::certificates::{Certificates, with};
-use crate::common::{NodeProcess, console, pipe, program, skip};
+use crate::common::{NodeProcess, command_path, console, pipe, skip};
 use crate::{is_installed, port_of, start};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -71,9 +71,9 @@ fn the_commands_of_the_guide_print_what_it_shows() {
         return skip("the ports 6379 and 9900 are not both free");
     }
     let clone = tempfile::tempdir().unwrap();
-    let programs = std::path::Path::new(program("storeserver")).parent();
+    let commands = std::path::Path::new(command_path("storeserver")).parent();
     std::fs::create_dir(clone.path().join("target")).unwrap();
-    std::os::unix::fs::symlink(programs.unwrap(), clone.path().join("target/debug")).unwrap();
+    std::os::unix::fs::symlink(commands.unwrap(), clone.path().join("target/debug")).unwrap();
     let typed = |command: &str| {
         let wait = "\nuntil grep -qs 'Starting the server' target/1.log; do sleep 0.05; done";
         Some(command.to_owned() + if command.ends_with('&') { wait } else { "" })

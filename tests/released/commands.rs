@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{NodeProcess, program, skip};
+use crate::common::{NodeProcess, command_path, skip};
 
 /// Version 0.1.0, which has no counters, watches, locks or Redis port.
 pub const A2023BA: &str = "a2023ba";
@@ -26,14 +26,14 @@ pub fn released(commit: &str) -> Option<PathBuf> {
 
 /// Returns the directory with the current commands.
 pub fn today() -> &'static Path {
-    Path::new(program("storeserver")).parent().unwrap()
+    Path::new(command_path("storeserver")).parent().unwrap()
 }
 
 /// Starts a node, and waits until it serves.
-pub fn start(program: PathBuf, options: &[&str]) -> NodeProcess {
-    let mut command = Command::new(&program);
+pub fn start(executable: PathBuf, options: &[&str]) -> NodeProcess {
+    let mut command = Command::new(&executable);
     command.arg("--advertise=127.0.0.1").args(options);
-    let mut node = NodeProcess::spawn_command(command, format!("{program:?} {options:?}"));
+    let mut node = NodeProcess::spawn_command(command, format!("{executable:?} {options:?}"));
     node.wait_until_it_serves();
     node
 }

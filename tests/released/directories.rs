@@ -84,12 +84,12 @@ fn open_after(release: &Release, seconds: i64) {
         .current_dir(&unpacked)
         .status();
     assert!(tar.unwrap().success());
-    for (folder, nodes) in release.clusters {
-        let folder = unpacked.path().join(folder);
+    for (directory, nodes) in release.clusters {
+        let directory = unpacked.path().join(directory);
         let start = |(data, options): &Node| {
             let mut command = host.command("storeserver");
             command.args(["--advertise=127.0.0.1", "--data", data]);
-            command.args(options.split(' ')).current_dir(&folder);
+            command.args(options.split(' ')).current_dir(&directory);
             command.env("LD_PRELOAD", preload.trim());
             command.env("FAKETIME", format!("{ahead:+}"));
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -98,16 +98,19 @@ fn open_after(release: &Release, seconds: i64) {
             node
         };
         let nodes: Vec<NodeProcess> = nodes.iter().map(start).collect();
-        let ask = |program| {
-            let output = host.command(program).args(["-h", nodes[0].at()]).output();
+        let ask = |name| {
+            let output = host.command(name).args(["-h", nodes[0].at()]).output();
             output.unwrap().stdout
         };
         eventually("all nodes are settled", SETTLE_TIMEOUT, || {
             let table = String::from_utf8(ask("storestatus")).unwrap();
             table.matches(" settled ").count() == nodes.len()
         });
-        let expected = fs::read(folder.join("expected.tsv")).unwrap();
-        assert!(sorted(&ask("storedump")) == sorted(&expected), "{folder:?}");
+        let expected = fs::read(directory.join("expected.tsv")).unwrap();
+        assert!(
+            sorted(&ask("storedump")) == sorted(&expected),
+            "{directory:?}"
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests that all released options, exit statuses, JSON fields and Thrift definitions still exist.
 //!
 //! `interface.txt` lists them as the functions here read them from each release's `--help`, schemas and
-//! `thrift/`. No line is ever removed. Other tests compare the programs with their help and schemas.
+//! `thrift/`. No line is ever removed. Other tests compare the commands with their help and schemas.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -116,11 +116,11 @@ fn of_thrift(text: &str) -> Vec<String> {
     facts
 }
 
-/// The interface of the sources at `root`, whose programs print that `help`.
+/// The interface of the sources at `root`, whose commands print that `help`.
 fn interface(root: &Path, help: impl Fn(&str) -> String) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
-    for folder in ["src/bin", "src/guide/schema", "thrift"] {
-        for file in fs::read_dir(root.join(folder)).unwrap() {
+    for directory in ["src/bin", "src/guide/schema", "thrift"] {
+        for file in fs::read_dir(root.join(directory)).unwrap() {
             let path = file.unwrap().path();
             let name = path
                 .file_name()
@@ -132,7 +132,7 @@ fn interface(root: &Path, help: impl Fn(&str) -> String) -> BTreeSet<String> {
             let facts = match name.rsplit_once('.') {
                 Some((_, "json")) => of_schema(&text().parse().unwrap(), "$", true),
                 Some((_, "thrift")) => of_thrift(&text()),
-                None if folder == "src/bin" => of_help(&help(name)),
+                None if directory == "src/bin" => of_help(&help(name)),
                 _ => continue,
             };
             all.extend(facts.iter().map(|fact| format!("{name} {fact}\n")));
@@ -143,7 +143,7 @@ fn interface(root: &Path, help: impl Fn(&str) -> String) -> BTreeSet<String> {
 
 #[test]
 fn nothing_of_a_released_interface_is_gone() {
-    let help = |program: &str| String::from_utf8(run(program, &["--help"]).stdout).unwrap();
+    let help = |command: &str| String::from_utf8(run(command, &["--help"]).stdout).unwrap();
     let today = interface(Path::new(env!("CARGO_MANIFEST_DIR")), help);
     let released = RELEASED.split_inclusive('\n');
     let gone: String = released.filter(|fact| !today.contains(*fact)).collect();

@@ -1,4 +1,4 @@
-//! Tests that released programs and data keep working. `src/guide/upgrades.md` says what is promised.
+//! Tests that released commands, users' programs and data keep working. `src/guide/upgrades.md` says what is promised.
 
 #[macro_use]
 #[path = "../common/long.rs"]

@@ -32,7 +32,7 @@ macro_rules! tests_with {
             use super::*;
 
             #[test]
-            fn the_programs_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
+            fn the_commands_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
                 use_the_nodes_of_the_other_version($commit);
             }
 
@@ -80,9 +80,9 @@ fn use_the_nodes_of_the_other_version(commit: &str) {
     for (nodes, clients) in [(&*old, today()), (today(), &*old)] {
         let options = ["--port=0", "--bootstrap", "--replicas=1"];
         let node = start(nodes.join("storeserver"), &options);
-        let call = |folder: &Path, line: &str, input: &str, status| {
+        let call = |commands: &Path, line: &str, input: &str, status| {
             let mut words = line.split(' ');
-            let mut command = Command::new(folder.join(words.next().unwrap()));
+            let mut command = Command::new(commands.join(words.next().unwrap()));
             let output = pipe(
                 command.args(["-h", node.at()]).args(words),
                 input.as_bytes(),
@@ -196,14 +196,14 @@ fn tell_apart_and_refuse(commit: &str, kinds: &[RefusalKind]) {
     }
 }
 
-/// Restarts three released nodes one by one with today's program, and again with the released one,
+/// Restarts three released nodes one by one with today's `storeserver`, and again with the released one,
 /// under a load in which no call may fail.
 fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
     let Some(old) = released(commit) else { return };
     let directory = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| free_port().to_string());
     let mut stores = Stores::default();
-    let add = |stores: &mut Stores, folder: &Path, port: &str| {
+    let add = |stores: &mut Stores, commands: &Path, port: &str| {
         let data = format!("--data={}/{port}", directory.path().display());
         let mut options = vec!["--port", port, "--on-split", on_split];
         options.extend(has_data.then_some(data.as_str()));
@@ -211,10 +211,10 @@ fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
             Some(peer) => options.extend(["-h", peer.at()]),
             None => options.push("--bootstrap"),
         }
-        let node = start(folder.join("storeserver"), &options);
+        let node = start(commands.join("storeserver"), &options);
         let at = node.location.clone();
         let is_settled = || stats(&at).is_some_and(|stats| stats.phase == Some(Phase::SETTLED));
-        if folder == old {
+        if commands == old {
             // With a directory it refuses calls until it has heard the others.
             eventually("it has copied", COPY_TIMEOUT, is_settled);
         }
@@ -229,7 +229,7 @@ fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
         stores.clients()[0].put(&key, &value).unwrap();
     }
     let load = start_load(&stores, 2);
-    for folder in [today(), &old] {
+    for commands in [today(), &old] {
         for port in &ports {
             run_for_a_while(&load);
             let mut node = stores.interrupt(0);
@@ -237,7 +237,7 @@ fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
             eventually("its calls end", SOON, || {
                 !stores.callable.exclude(&node.location)
             });
-            add(&mut stores, folder, port);
+            add(&mut stores, commands, port);
         }
     }
     run_for_a_while(&load);

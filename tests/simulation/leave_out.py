@@ -43,7 +43,7 @@ class Step(TypedDict):
 
 @dataclass(frozen=True)
 class Scenario:
-    program: str
+    executable: str
     name: str
     is_long: bool
 
@@ -91,10 +91,10 @@ def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
 
 
 def build(changed: dict[Path, str]) -> str:
-    """Builds the simulator of a copy with these files. Returns the program."""
+    """Builds the simulator of a copy with these files. Returns the executable."""
     paths = {ROOT / "Cargo.toml", ROOT / "Cargo.lock"}
-    for folder in ["src", "tests", "examples/consistency"]:
-        paths |= {path for path in (ROOT / folder).rglob("*") if path.is_file()}
+    for directory in ["src", "tests", "examples/consistency"]:
+        paths |= {path for path in (ROOT / directory).rglob("*") if path.is_file()}
     paths -= set((ROOT / "src/bin").rglob("*"))
     for old in (COPY / "src").rglob("*.rs"):
         if ROOT / old.relative_to(COPY) not in paths:
@@ -114,18 +114,18 @@ def build(changed: dict[Path, str]) -> str:
         command += ["--config", f"profile.dev.package.thrifty-p2p.{setting}"]
     command += ["--message-format=json-render-diagnostics"]
     built = subprocess.check_output(command, cwd=COPY, env=os.environ | {"RUSTC_WRAPPER": ""})
-    programs = (json.loads(line).get("executable") for line in built.splitlines())
-    return str(next(filter(None, programs)))
+    executables = (json.loads(line).get("executable") for line in built.splitlines())
+    return str(next(filter(None, executables)))
 
 
-def scenarios_by_rule(program: str, steps: dict[str, Step]) -> dict[str, list[Scenario]]:
+def scenarios_by_rule(executable: str, steps: dict[str, Step]) -> dict[str, list[Scenario]]:
     """Returns the scenarios that each rule names. Exits if a rule names none."""
-    listing = subprocess.check_output([program, "--list"], text=True, timeout=TIME_LIMIT)
+    listing = subprocess.check_output([executable, "--list"], text=True, timeout=TIME_LIMIT)
     tests = re.findall(r"^(\S+): test$", listing, re.MULTILINE)
     scenarios = {}
     for rule, step in steps.items():
         part, is_long = step["scenarios"], step.get("long", False)
-        scenarios[rule] = [Scenario(program, test, is_long) for test in tests if part in test]
+        scenarios[rule] = [Scenario(executable, test, is_long) for test in tests if part in test]
         if not scenarios[rule]:
             sys.exit(f'{rule}: no scenario has "{part}" in its name; correct steps.toml')
     return scenarios
@@ -141,7 +141,7 @@ def first_failure(scenario: Scenario, seed: int | None, left_out: str) -> Failur
     if seed is not None:
         environment["SIMULATION_SEED"] = str(seed)
     # Unlike the timeout of `subprocess`, this command also ends the process that runs the current seed.
-    command = ["timeout", str(TIME_LIMIT), scenario.program, "--exact", scenario.name]
+    command = ["timeout", str(TIME_LIMIT), scenario.executable, "--exact", scenario.name]
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if run.returncode == TIMED_OUT:
         raise NotFound(f"{scenario.name} did not end within {TIME_LIMIT} s")
@@ -193,8 +193,8 @@ def main(*texts: str) -> None:
         if not any(text in rule for rule in steps):
             sys.exit(f'no rule in steps.toml has "{text}" in its name')
     chosen = {rule: step for rule, step in steps.items() if any(text in rule for text in texts or [""])}
-    program = build(with_switches(steps))
-    missed = try_rules(scenarios_by_rule(program, chosen))
+    executable = build(with_switches(steps))
+    missed = try_rules(scenarios_by_rule(executable, chosen))
     print(f"{len(chosen) - len(missed)} of {len(chosen)} found")
     if missed:
         sys.exit("not found:\n  " + "\n  ".join(missed))

@@ -1,6 +1,6 @@
 //! `simulate`: runs a scenario under seeds, each in a process of its own.
 //!
-//! Killed nodes leave their threads and memory behind, so the test program starts itself again for each
+//! Killed nodes leave their threads and memory behind, so the test binary starts itself again for each
 //! seed. A panic of any thread ends that process, and its output is the story of the run.
 
 use std::fs::{self, File};
@@ -109,10 +109,10 @@ fn test_name() -> String {
 }
 
 fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
-    let folder = tempfile::tempdir_in("/dev/shm")
+    let directory = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .unwrap();
-    let path = folder.path().join("story");
+    let path = directory.path().join("story");
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture", "--include-ignored"])
         .env_clear()
@@ -121,7 +121,7 @@ fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
         )
         .env(CHILD, format!("{seed} {cpu}"))
         .env("GLIBC_TUNABLES", ALLOCATOR)
-        .current_dir(&folder)
+        .current_dir(&directory)
         .stdout(process::Stdio::null())
         .stderr(File::create(&path).unwrap())
         .spawn()

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::common::stores::Stores;
-use crate::common::{NodeProcess, SOON, eventually, program, run, run_with_input};
+use crate::common::{NodeProcess, SOON, command_path, eventually, run, run_with_input};
 use thrifty_p2p::bulk::tsv::{decode, encode};
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::location::Location;
@@ -20,7 +20,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The stdout of a program that succeeded.
+/// The stdout of a command that succeeded.
 fn done(output: Output) -> Vec<u8> {
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     assert_eq!(stderr(&output), "", "progress is shown on a terminal only");
@@ -76,9 +76,9 @@ fn numbered(count: usize) -> Pairs {
     (0..count as u64).map(pair).collect()
 }
 
-/// Starts a program with pipes.
+/// Starts a command with pipes.
 fn spawn(name: &str, arguments: &[&str]) -> Child {
-    Command::new(program(name))
+    Command::new(command_path(name))
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -103,8 +103,8 @@ fn any_bytes_survive_a_load_and_a_dump_twice() {
         "the dump differs from what was loaded"
     );
 
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pairs").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("pairs").display().to_string();
     done(run("storedump", &["-h", stores.nodes[2].at(), &file]));
     let other = NodeProcess::start_bootstrap("storeserver");
     done(run("storeload", &["-h", other.at(), &file]));
@@ -310,7 +310,7 @@ fn a_file_that_cannot_be_opened_is_wrong_usage_and_a_full_one_a_failure() {
     }
     let full = File::create("/dev/full").unwrap();
     done(run_with_input("storeload", &["-h", node.at()], b"a\tb\n"));
-    let output = Command::new(program("storedump"))
+    let output = Command::new(command_path("storedump"))
         .args(["-h", node.at()])
         .stdout(full)
         .output()

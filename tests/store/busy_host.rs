@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::common::stores::Stores;
-use crate::common::{ended, program};
+use crate::common::{command_path, ended};
 use thrifty_p2p::bulk::tsv::encode;
 use thrifty_p2p::client::ring::RingClient;
 
@@ -50,7 +50,7 @@ fn a_load_goes_on_while_the_store_is_slow() {
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), lines).unwrap();
-    let mut load = Command::new(program("storeload"));
+    let mut load = Command::new(command_path("storeload"));
     load.args(["-h", stores.nodes[0].at()]).arg(file.path());
     let mut load = load.stderr(Stdio::piped()).spawn().unwrap();
     slow_down(&stores, BUSY, &mut load);

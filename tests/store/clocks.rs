@@ -12,14 +12,14 @@ use thrifty_p2p::sys::unix_time;
 
 use crate::common::network::free_port;
 use crate::common::stores::{SETTLE_TIMEOUT, Stores, settle, stats};
-use crate::common::{NodeProcess, SOON, eventually, pipe, program, run};
+use crate::common::{NodeProcess, SOON, command_path, eventually, pipe, run};
 
 const DAY: i64 = 86_400;
 const TTL: Duration = Duration::from_secs(1_800);
 
 /// A host with clocks of its own (see `clocks.c`), a port and a disk.
 struct Host {
-    folder: TempDir,
+    directory: TempDir,
     offsets: File,
     port: String,
 }
@@ -27,18 +27,18 @@ struct Host {
 impl Host {
     /// A host whose wall clock is so many seconds ahead.
     fn new(ahead: i64) -> Host {
-        let folder = tempfile::tempdir().unwrap();
-        let source = folder.path().join("clocks.c");
+        let directory = tempfile::tempdir().unwrap();
+        let source = directory.path().join("clocks.c");
         fs::write(&source, include_str!("clocks.c")).unwrap();
         let mut compiler = Command::new("cc");
         compiler
             .args(["-shared", "-fPIC", "-o", "clocks.so"])
             .arg(source);
-        assert!(compiler.current_dir(&folder).status().unwrap().success());
-        let offsets = File::create(folder.path().join("offsets")).unwrap();
+        assert!(compiler.current_dir(&directory).status().unwrap().success());
+        let offsets = File::create(directory.path().join("offsets")).unwrap();
         offsets.set_len(16).unwrap();
         let host = Host {
-            folder,
+            directory,
             offsets,
             port: free_port().to_string(),
         };
@@ -57,9 +57,9 @@ impl Host {
     }
 
     fn command(&self, name: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program(name));
-        command.args(arguments).current_dir(&self.folder);
-        command.env("LD_PRELOAD", self.folder.path().join("clocks.so"));
+        let mut command = Command::new(command_path(name));
+        command.args(arguments).current_dir(&self.directory);
+        command.env("LD_PRELOAD", self.directory.path().join("clocks.so"));
         command.env("CLOCK_OFFSETS", "offsets");
         command
     }

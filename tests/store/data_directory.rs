@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::common::load::rounds;
 use crate::common::network::free_port;
 use crate::common::stores::settle;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run};
 use crate::durable::{Durable, put, value};
 use parking_lot::Mutex;
 use thrifty_p2p::protocol::placement::Key;
@@ -115,8 +115,8 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_copy_does_not_join_through_an_exported_peer_or_a_reused_cluster_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let [original, backup] = ["original", "backup"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().unwrap();
+    let [original, backup] = ["original", "backup"].map(|name| directory.path().join(name));
     let first = NodeProcess::start("storeserver", &["--bootstrap", "--network", "prod"]);
     let mut second = NodeProcess::start(
         "storeserver",
@@ -127,7 +127,7 @@ fn a_copy_does_not_join_through_an_exported_peer_or_a_reused_cluster_name() {
     copy(&original, &backup);
 
     let start_copy = |options: &[&str]| {
-        let mut command = Command::new(program("storeserver"));
+        let mut command = Command::new(command_path("storeserver"));
         command.env("THRIFTY_PEER", first.at());
         command
             .args([
@@ -154,8 +154,8 @@ fn a_copy_does_not_join_through_an_exported_peer_or_a_reused_cluster_name() {
 
 #[test]
 fn an_original_directory_becomes_a_separate_cluster_only_on_request() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = ["--data", folder.path().to_str().unwrap()];
+    let directory = tempfile::tempdir().unwrap();
+    let data = ["--data", directory.path().to_str().unwrap()];
     let mut node = NodeProcess::start("storeserver", &[&data[..], &["--bootstrap"]].concat());
     assert!(
         run("storeput", &["-h", node.at(), "a", "1"])
@@ -163,7 +163,7 @@ fn an_original_directory_becomes_a_separate_cluster_only_on_request() {
             .success()
     );
     node.kill();
-    let before = files(folder.path());
+    let before = files(directory.path());
 
     // Opening the directory would save the new sync mode.
     let restore = [&data[..], &["--restore-as", "drill", "--sync", "interval"]].concat();
@@ -171,14 +171,14 @@ fn an_original_directory_becomes_a_separate_cluster_only_on_request() {
     let mut refused = NodeProcess::spawn("storeserver", &options);
     refused.wait_for("--restore-in-place");
     assert_eq!(refused.wait().code(), Some(2));
-    assert!(files(folder.path()) == before);
+    assert!(files(directory.path()) == before);
 
     for consent in [&["--restore-in-place"][..], &[]] {
         let mut node = NodeProcess::start("storeserver", &[&restore, consent].concat());
         assert_eq!(run("storeget", &["-h", node.at(), "a"]).stdout, b"1\n");
         assert!(node.interrupt().success());
     }
-    Directory::open(folder.path(), SyncMode::Interval, Some("drill")).unwrap();
+    Directory::open(directory.path(), SyncMode::Interval, Some("drill")).unwrap();
 }
 
 #[test]

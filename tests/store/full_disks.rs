@@ -14,7 +14,7 @@ use thrifty_p2p::store::durable::row::RowWrite;
 
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{Stores, settle, stats};
-use crate::common::{NodeProcess, SOON, eventually, program, run, skip};
+use crate::common::{NodeProcess, SOON, command_path, eventually, run, skip};
 
 const MIB: usize = 1 << 20;
 
@@ -79,7 +79,7 @@ impl SmallDisk {
                 .args([&library, &source]);
             assert!(compiler.status().unwrap().success());
         }
-        let mut command = Command::new(program("storeserver"));
+        let mut command = Command::new(command_path("storeserver"));
         command.args(["--port=0", "--advertise=127.0.0.1", "--data"]);
         command.arg(self.path.join("data")).args(arguments);
         command.env("LD_PRELOAD", library);
@@ -111,9 +111,9 @@ fn large(number: usize) -> Vec<u8> {
     vec![number as u8; MIB]
 }
 
-/// The exit status of a program that calls the node, and what it prints.
-fn ask(program: &str, node: &NodeProcess) -> (Option<i32>, String) {
-    let output = run(program, &["-h", node.at()]);
+/// The exit status of a command that calls the node, and what it prints.
+fn ask(command: &str, node: &NodeProcess) -> (Option<i32>, String) {
+    let output = run(command, &["-h", node.at()]);
     (
         output.status.code(),
         String::from_utf8(output.stdout).unwrap(),

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 
 use crate::common::stores::Stores;
-use crate::common::{NodeProcess, SOON, ended, eventually, program, run, run_with_input};
+use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run, run_with_input};
 use thrifty_p2p::bulk::tsv::{decode_key, encode};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
@@ -245,7 +245,7 @@ fn a_listing_into_a_pipe_that_is_closed_early_succeeds() {
         .collect();
     let loaded = run_with_input("storeload", &["-h", node.at()], pairs.as_bytes());
     assert!(loaded.status.success());
-    let mut list = Command::new(program("storelist"));
+    let mut list = Command::new(command_path("storelist"));
     list.args(["-h", node.at()]);
     let list = list.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut list = list.spawn().unwrap();

@@ -31,12 +31,12 @@ def examples_of(page: str) -> list[str]:
 
 
 class Case(unittest.TestCase):
-    """A test with a folder and with processes, which end with it."""
+    """A test with a directory and with processes, which end with it."""
 
     def setUp(self) -> None:
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        self.folder = Path(folder.name)
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.directory = Path(directory.name)
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
 
     def spawn(
@@ -44,16 +44,16 @@ class Case(unittest.TestCase):
     ) -> tuple[subprocess.Popen[bytes], Path]:
         """Starts a process. Returns it with the file of all that it prints."""
         environment = {**os.environ, "RUST_LOG": "info", **({"THRIFTY_PEER": peer} if peer else {})}
-        with tempfile.NamedTemporaryFile(dir=self.folder, delete=False) as log, open(stdin) as lines:
+        with tempfile.NamedTemporaryFile(dir=self.directory, delete=False) as log, open(stdin) as lines:
             process = subprocess.Popen(command, stdin=lines, stdout=log, stderr=log, env=environment)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process, Path(log.name)
 
-    def node(self, *options: str, program: str = "storeserver", at: str = "127.0.0.1:0") -> str:
+    def node(self, *options: str, command: str = "storeserver", at: str = "127.0.0.1:0") -> str:
         """Starts a node, and returns its name when it serves."""
         address, port = at.split(":")
-        path = os.path.join(os.environ["PROGRAMS"], program)
+        path = os.path.join(os.environ["PROGRAMS"], command)
         process, log = self.spawn(path, "--advertise", address, "--bind", address, "-p", port, *options)
         serving = re.compile(r"Starting the server at (\S+)\.\.\.")
         eventually("the node serves", lambda: serving.search(log.read_text()) or process.poll())

@@ -21,15 +21,15 @@ EXTENSIONS = {
 class TlsTest(Case):
     def issue(self, name: str, role: str, ca: str | None) -> Tls:
         """Creates a key and a certificate, which is self-signed if there is no `ca`."""
-        (self.folder / "extensions").write_text(EXTENSIONS[role])
+        (self.directory / "extensions").write_text(EXTENSIONS[role])
         signer = f"-CA {ca}.pem -CAkey {ca}.key -CAcreateserial" if ca else f"-signkey {name}.key"
         for command in (
             f"genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out {name}.key",
             f"req -new -key {name}.key -subj /CN={name} -out request",
             f"x509 -req -in request {signer} -extfile extensions -out {name}.pem",
         ):
-            subprocess.run(["openssl", *command.split()], cwd=self.folder, check=True, capture_output=True)
-        return Tls(*(self.folder / file for file in (f"{name}.pem", f"{name}.key", f"{ca}.pem")))
+            subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
+        return Tls(*(self.directory / file for file in (f"{name}.pem", f"{name}.key", f"{ca}.pem")))
 
     def node_of(self, ca: str, at: str = "127.0.0.1:0") -> str:
         cert, key, authority = map(str, self.issue(f"node-of-{ca}", "node", ca))
@@ -45,7 +45,7 @@ class TlsTest(Case):
         self.issue("old", "ca", None)
         self.issue("new", "ca", None)
         node, files = self.node_of("old"), self.issue("client", "client", "old")
-        files = files._replace(ca=shutil.copy(files.ca, self.folder / "trusted.pem"))
+        files = files._replace(ca=shutil.copy(files.ca, self.directory / "trusted.pem"))
         renewed = self.issue("renewed", "client", "new")
         store = Store(node, tls=files)
         for source, target in (renewed.cert, files.cert), (renewed.key, files.key):

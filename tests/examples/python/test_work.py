@@ -42,8 +42,8 @@ class WorkTest(Case):
             self.assertEqual(_distance(_mix(_hash(key) ^ _hash("10.0.0.0:9900")) | 1), int(distance))
 
     def test_a_balanced_share_is_the_one_that_locatekeys_prints(self) -> None:
-        first = self.node("--bootstrap", "--tag", "weight=2.5", program="location")
-        second, network = self.node("-h", first, "--tag", "weight=1e3", program="location"), Network(first)
+        first = self.node("--bootstrap", "--tag", "weight=2.5", command="location")
+        second, network = self.node("-h", first, "--tag", "weight=1e3", command="location"), Network(first)
         eventually("both are members", lambda: len(network.members()) == 2)
         command = [f"{os.environ['PROGRAMS']}/locatekeys", "-h", first, "--balanced", "--of", second, *KEYS]
         own = check_output(command, text=True).splitlines()
@@ -62,8 +62,8 @@ class WorkTest(Case):
             self.assertEqual(list(follow(["x", "y", "z"], lambda: next(shares))), ["x", "z", "y"])
 
     def test_a_client_follows_the_share_of_a_node(self) -> None:
-        first = self.node("--bootstrap", "--tag", "gpu=yes", program="location")
-        second, network = self.node("-h", first, program="location"), Network(first)
+        first = self.node("--bootstrap", "--tag", "gpu=yes", command="location")
+        second, network = self.node("-h", first, command="location"), Network(first)
         eventually("both are members", lambda: network.members() == {first: {"gpu": "yes"}, second: {}})
         self.assertEqual(network.share_of(KEYS), KEYS, "both are on this host")
         self.assertEqual(network.share_of(KEYS, first, tags={"gpu": "yes"}), KEYS)
@@ -76,14 +76,14 @@ class WorkTest(Case):
         self.assertCountEqual(followed, others)
 
     def test_nodes_in_python_take_over_from_one_that_is_killed_and_one_that_leaves(self) -> None:
-        files = [self.folder / f"{number}.gz" for number in range(200)]
+        files = [self.directory / f"{number}.gz" for number in range(200)]
         for file in files:
             file.touch()
         with Node.start(bootstrap=True, port=0, advertise="127.0.39.3") as node:
             example, peers = examples_of(GUIDE)[-1], '"192.0.2.10", "192.0.2.11", "192.0.2.12"'
             self.assertIn(peers, example)
             example = example.replace(peers, 'port=0, advertise="127.0.39.3"').replace(
-                "/data", str(self.folder)
+                "/data", str(self.directory)
             )
             workers = [self.spawn(sys.executable, "-c", example, peer=node.name) for _ in range(2)]
 
@@ -103,7 +103,7 @@ class WorkTest(Case):
             self.assertEqual(again.share_of(files, balanced=True), files)
 
     def test_the_work_queue_finishes_each_task_once_although_a_machine_dies(self) -> None:
-        nodes, tasks = self.three(), self.folder / "tasks"
+        nodes, tasks = self.three(), self.directory / "tasks"
         tasks.write_text("\n".join(KEYS))
         queue = [sys.executable, str(ROOT / "examples/python/programs/work_queue.py"), "--lease", "2"]
 

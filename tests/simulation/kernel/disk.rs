@@ -216,11 +216,11 @@ impl Disk {
             true => std::mem::take(&mut synced.names),
             false => written,
         };
-        for (folder, files) in [("", names), ("rows", journals(directory))] {
+        for (subdirectory, files) in [("", names), ("rows", journals(directory))] {
             for (name, file) in files {
                 let (_, old) = synced.contents.remove(&inode(&file)).unzip();
                 let left = torn(&old.unwrap_or_default(), &bytes_of(&file));
-                synced.keep(replace(&directory.join(folder).join(name), &left));
+                synced.keep(replace(&directory.join(subdirectory).join(name), &left));
             }
         }
         synced.names = small_files(directory);
