@@ -207,7 +207,7 @@ fn five_thousand_idle_connections_take_less_than_150_megabytes() {
     open.iter_mut().for_each(get_once);
 }
 
-/// Has the node closed this connection?
+/// Returns whether the node has closed this connection.
 fn is_closed(stream: &mut TcpStream) -> bool {
     stream
         .set_read_timeout(Some(Duration::from_millis(1)))

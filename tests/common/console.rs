@@ -54,7 +54,7 @@ fn joined<'a>(
     joined.iter().map(|line| normal(line)).collect()
 }
 
-/// Are these the lines that are shown?
+/// Returns whether the printed lines match the lines that the page shows.
 fn is_shown(printed: &[String], shown: &[String]) -> bool {
     match (shown.split_first(), printed.split_first()) {
         (None, printed) => printed.is_none(),

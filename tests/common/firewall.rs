@@ -30,7 +30,7 @@ impl Reject {
     }
 }
 
-/// Is there a firewall? If not, prints why the test is skipped.
+/// Returns whether a firewall is available. If not, prints why the test is skipped.
 pub fn exists_or_skip() -> bool {
     let version = Command::new("nft").arg("--version").output();
     if version.is_err() {

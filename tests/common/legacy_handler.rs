@@ -167,7 +167,7 @@ impl Handler {
         }
     }
 
-    /// Waits while the process is stopped. Then: has it ended meanwhile?
+    /// Waits while the process is stopped. Returns whether it has exited in the meantime.
     fn must_end(&self) -> bool {
         let is = |state: &AtomicBool| state.load(Relaxed);
         while is(&self.state.is_hung) && !is(&self.state.is_dead) {

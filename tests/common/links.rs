@@ -73,7 +73,7 @@ impl Links {
         Some(link.delay)
     }
 
-    /// Does a frame arrive that was admitted some time ago? A cut drops delayed frames too.
+    /// Returns whether a frame that was admitted earlier still arrives. A cut drops delayed frames too.
     pub fn arrives(&mut self, from: usize, to: usize) -> bool {
         let link = &mut self.links[from][to];
         link.dropped += u64::from(link.is_cut);

@@ -234,7 +234,7 @@ impl NodeProcess {
         });
     }
 
-    /// Has the node logged a line that contains `text`? The log of a running node lags: for a line
+    /// Returns whether the node has logged a line that contains `text`. The log of a running node lags: for a line
     /// that must come, use [`NodeProcess::wait_for`].
     pub fn says(&self, text: &str) -> bool {
         self.lines().iter().any(|line| line.contains(text))
@@ -245,7 +245,7 @@ impl NodeProcess {
         self.stderr.lock().unwrap().len()
     }
 
-    /// Has the node logged a line that ends in one of `texts` since `position`? A reason at
+    /// Returns whether the node has logged a line that ends in one of `texts` since `position`. A reason at
     /// the end of the line (": it left") is ignored.
     pub fn has_logged_since(&self, position: usize, texts: &[String]) -> bool {
         let lines = self.stderr.lock().unwrap();
@@ -282,7 +282,7 @@ impl NodeProcess {
         kill(Pid::from_raw(id), Signal::SIGTERM).unwrap();
     }
 
-    /// Have all threads stopped? They go on until the one that takes the signal has had its turn.
+    /// Returns whether all threads have stopped. They go on until the one that takes the signal has had its turn.
     fn is_stopped(&self) -> bool {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.id())).unwrap();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat"));

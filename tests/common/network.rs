@@ -28,7 +28,7 @@ pub fn members_of(location: &Location) -> Result<locator::Gossip, Error> {
     call(LocatorSyncClient::new, location, |peer| peer.members())
 }
 
-/// Have all of `nodes` the same membership digest?
+/// Returns whether all of `nodes` have the same membership digest.
 pub fn have_one_digest<'a>(nodes: impl IntoIterator<Item = &'a NodeProcess>) -> bool {
     let digests: BTreeSet<_> = nodes
         .into_iter()
@@ -95,7 +95,7 @@ fn next_free(ports: Range<u32>, step: u32, taken: &AtomicU32) -> u16 {
     candidates.find(|port| is_free(*port)).expect("a free port")
 }
 
-/// Can a node listen at this port?
+/// Returns whether a node can listen on this port.
 ///
 /// The probe does not listen. A child that another test starts meanwhile has a copy of the socket
 /// until its `exec`, and would keep the port from the node.
@@ -179,7 +179,7 @@ pub fn all_log(
     }
 }
 
-/// Has a node logged since `positions` that its process was paused?
+/// Returns whether any node has logged a pause of its process since `positions`.
 fn was_any_paused(nodes: &[NodeProcess], positions: &[usize]) -> bool {
     nodes.iter().zip(positions).any(|(node, position)| {
         let lines = node.lines();

@@ -51,7 +51,7 @@ enum Fault {
 }
 
 impl FaultyStore {
-    /// Does the fault affect this call?
+    /// Returns whether the fault affects this call.
     fn has_fault(&mut self, fault: Fault) -> bool {
         self.calls += usize::from(self.fault == fault);
         self.fault == fault && (fault == Fault::KeepsDeleted || self.calls.is_multiple_of(10))

@@ -125,7 +125,7 @@ int main(int, char** arguments) {
 }
 "#;
 
-/// Does this shell command succeed?
+/// Returns whether this shell command succeeds.
 fn has(command: &str) -> bool {
     let mut shell = Command::new("sh");
     let output = shell.args(["-c", command]).output();

@@ -66,7 +66,7 @@ fn packages() -> Vec<Package> {
     packages.iter().map(package).collect()
 }
 
-/// Is a licence expression compatible? Alternatives are joined by `OR` or `/`, licences that apply
+/// Returns whether a licence expression is compatible. Alternatives are joined by `OR` or `/`, licences that apply
 /// together by `AND`. In each set of alternatives one must be compatible. For `A OR B AND C` that
 /// is stricter than necessary.
 fn is_compatible(licence: &str) -> bool {

@@ -31,7 +31,7 @@ impl Lab {
         shell.output().unwrap()
     }
 
-    /// Does this work here, what the page needs? If not, prints why its test is skipped.
+    /// Returns whether this machine can do what the page needs. If not, prints why its test is skipped.
     fn has_or_skips(&self, what: &str, script: &str) -> bool {
         let has = self
             .run(&format!("cd \"$LAB\" && {script}"))

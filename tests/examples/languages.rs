@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::common::skip;
 
-/// Is the program installed, with what those arguments need?
+/// Returns whether the program is installed and succeeds with these arguments.
 fn has(program: &str, arguments: &[&str]) -> bool {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());

@@ -30,7 +30,7 @@ fn signal_first(unshare: &NodeProcess) {
         .output();
 }
 
-/// Can this process create a PID namespace?
+/// Returns whether this process can create a PID namespace.
 fn has_namespaces() -> bool {
     let made = Command::new("unshare")
         .args(["--pid", "--fork", "true"])

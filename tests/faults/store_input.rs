@@ -366,7 +366,7 @@ fn an_incomplete_write_writes_nothing() {
     target.check_join();
 }
 
-/// Does this reply report an error: an exception of Thrift, a refusal, or a closed connection?
+/// Returns whether this reply reports an error: a Thrift exception, a refusal, or a closed connection.
 fn is_an_error(reply: &[u8], method: &str) -> bool {
     let result = reply.get(12 + method.len()..);
     let is_refused = result.is_some_and(|result| result.starts_with(&[0x0c, 0, 1]));

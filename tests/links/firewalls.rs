@@ -23,7 +23,7 @@ fn client(node: &NodeProcess) -> StoreClient {
     StoreClient::new(node.location.clone())
 }
 
-/// Is this key written through the node?
+/// Returns whether a write of this key through the node succeeds.
 fn serves(node: &NodeProcess) -> bool {
     client(node).put(b"probe", b"value").is_ok()
 }

@@ -42,7 +42,7 @@ fn receive(sockets: &[UdpSocket], at: usize) -> String {
     String::from_utf8(buffer[..size].to_vec()).unwrap()
 }
 
-/// Is the next datagram from one host to another one delivered at once?
+/// Returns whether the next datagram from one host to another is delivered at once.
 fn is_delivered(sockets: &[UdpSocket], from: usize, to: usize) -> bool {
     let text = format!("from {from} to {to}");
     send(sockets, from, to, &text);

@@ -57,7 +57,7 @@ impl Tally {
         self.failures.is_empty() && self.disconnected <= 1 + self.runs / 50
     }
 
-    /// Does one of a few runs fail?
+    /// Returns whether any of a few runs fails.
     fn fails(config: &Config, prepare: impl Fn(&mut Churn)) -> bool {
         let mut tally = Tally::default();
         (1..=40).any(|seed| {

@@ -308,7 +308,7 @@ fn a_store_with_a_directory_shows_what_its_disk_does() {
     parse(&after);
 }
 
-/// Is the text OpenMetrics for the parser of Prometheus' own Python client?
+/// Checks that Prometheus' own Python client can parse the text as OpenMetrics.
 fn parse(text: &str) {
     let python = std::env::var("THRIFTY_PYTHON").unwrap_or_else(|_| "python3".into());
     let has = Command::new(&python)

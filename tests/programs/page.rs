@@ -124,7 +124,7 @@ impl Drop for Browser {
     }
 }
 
-/// Is this text on the page?
+/// Returns a script that checks whether this text is on the page.
 fn text(text: &str) -> String {
     format!("document.body.innerText.includes({})", json!(text))
 }

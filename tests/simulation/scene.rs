@@ -80,7 +80,7 @@ impl Scene {
         client(host).put(self.neighbor.as_bytes(), b"").unwrap();
     }
 
-    /// Writes a new value at a node. Was it acknowledged?
+    /// Writes a new value at a node. Returns whether the write was acknowledged.
     pub fn put(&self, host: Host) -> bool {
         let result = self.judge.put(&client(host), &self.key);
         info!("has written at .{host}: {result:?}");

@@ -225,7 +225,7 @@ fn cut(directory: &Path, events: &[Event], cuts: usize) -> (usize, Option<String
     (losses, first)
 }
 
-/// Has the directory everything that was acknowledged, and nothing that was not written?
+/// Checks that the directory holds everything that was acknowledged, and nothing that was never written.
 fn open_and_compare(directory: &Path, acknowledged: &BTreeMap<String, i64>) -> Result<(), String> {
     // Twice: the first time repairs what is torn.
     for _ in 0..2 {

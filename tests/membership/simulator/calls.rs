@@ -77,7 +77,7 @@ impl Simulator {
         }
     }
 
-    /// Does a host without a process refuse this connection, or a firewall?
+    /// Returns whether this connection is refused, by a firewall or by a host without a process.
     fn is_refused(&self, from: Id, to: Id) -> bool {
         match self.network.connects(from, to) {
             true => !self.is_running(to) && self.hosts[to].refuses,

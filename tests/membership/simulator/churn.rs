@@ -284,8 +284,8 @@ impl Churn {
         Some(Fault::LegacyCrash)
     }
 
-    /// Is there a path between any two nodes, from a node to those that it knows or has as seeds,
-    /// or back?
+    /// Returns whether there is a path between every two nodes. Two nodes are adjacent if either knows the other
+    /// or has it as a seed.
     fn is_connected(&self) -> bool {
         let up: BTreeSet<Id> = self.simulator.up().into_iter().collect();
         let mut neighbors: BTreeMap<Id, BTreeSet<Id>> = BTreeMap::new();

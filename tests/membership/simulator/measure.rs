@@ -27,7 +27,7 @@ impl Simulator {
         matches!(self.hosts[id].process, Process::Legacy(_))
     }
 
-    /// Does a process run on the host that is neither paused nor leaving?
+    /// Returns whether the host runs a process that is neither paused nor leaving.
     pub fn is_up(&self, id: Id) -> bool {
         let host = &self.hosts[id];
         self.is_running(id) && !host.is_paused && !host.is_leaving
@@ -46,7 +46,7 @@ impl Simulator {
         self.hosts.iter().map(|host| host.suspicions).sum()
     }
 
-    /// Do all hosts that are up know exactly the hosts that are up?
+    /// Returns whether every host that is up knows exactly the hosts that are up.
     pub fn is_agreed(&self) -> bool {
         self.disagreement().is_none()
     }
@@ -75,7 +75,7 @@ impl Simulator {
         Some(format!("host {wrong} has a wrong record"))
     }
 
-    /// Does `node` have host `id` on the ring, with the generation of its process?
+    /// Returns whether `node` has host `id` on the ring, with the generation of that host's process.
     fn is_known_by(&self, node: &Membership, id: Id) -> bool {
         let location = &self.hosts[id].location;
         let generation = self.node(id).map(Membership::generation);

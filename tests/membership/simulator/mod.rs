@@ -52,7 +52,7 @@ pub struct Host {
     process: Process,
     /// The number of processes that were started here. Events for an earlier one are dropped.
     boot: u32,
-    /// While no process runs: does the host refuse connections, or does it not reply?
+    /// Whether the host refuses connections while no process runs, instead of not replying.
     refuses: bool,
     /// The process is stopped (SIGSTOP): it accepts connections and does nothing.
     is_paused: bool,
@@ -194,7 +194,7 @@ impl Simulator {
         ProcessId { host, boot }
     }
 
-    /// Does this process still run?
+    /// Returns whether this process is still running.
     fn is_current(&self, process: ProcessId) -> bool {
         self.hosts[process.host].boot == process.boot
     }

@@ -55,7 +55,7 @@ impl Network {
         !self.sides.is_empty()
     }
 
-    /// Can `from` open a connection to `to`?
+    /// Returns whether `from` can open a connection to `to`.
     pub fn connects(&self, from: Id, to: Id) -> bool {
         self.side(from) == self.side(to) && !self.cuts.contains(&(from, to))
     }
@@ -65,7 +65,7 @@ impl Network {
         self.latency + self.jitter.mul_f64(rng.fraction())
     }
 
-    /// Is a call lost?
+    /// Decides whether a call is lost.
     pub fn loses(&self, rng: &mut Rng) -> bool {
         self.loss > 0.0 && rng.fraction() < self.loss
     }

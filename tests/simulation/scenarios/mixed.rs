@@ -62,7 +62,7 @@ struct Mixed {
     expected: Expected,
 }
 
-/// Writes or deletes a key at one of ours. Was that acknowledged?
+/// Writes or deletes a key at one of our nodes. Returns whether the write was acknowledged.
 fn change(expected: &Expected, host: Host, key: String) -> bool {
     let value = any(&["", "a", "b", "c"]).repeat(1 + below(9));
     let done = match value.is_empty() {

@@ -183,8 +183,8 @@ impl Scenario {
         sound
     }
 
-    /// Does the store keep its promises with this fault too? Each key must keep an owner, every two
-    /// nodes a way to each other, and with a consensus more than half must stay.
+    /// Returns whether the store must tolerate this additional fault. Each key must keep a replica, every two
+    /// nodes must keep a path to each other, and with consensus a majority must remain.
     fn bears(&self, fault: Fault) -> bool {
         let (lost, sound) = (self.hit_by(&LOSSES).len(), self.sound_but(&[]).len());
         let staying = self
