@@ -160,7 +160,7 @@ impl Store {
     /// # Errors
     /// Returns [`Error::Data`] if a peer belongs to a different cluster, and [`Error::Io`] if a thread cannot
     /// be started. Returns [`Error::Usage`] if the node of the data directory is already running, or if the
-    /// directory is a [copy](crate::guide::joining) and `peers` does not name a member of its cluster.
+    /// directory is a [copy](crate::guide::operations) and `peers` does not name a member of its cluster.
     pub fn find_members(&self, peers: &[Location]) -> Result<(), Error> {
         self.restart.find_members(peers)
     }
