@@ -128,7 +128,7 @@ fn the_commands_of_the_tls_page_print_what_it_shows() {
 /// Cargo compiles both.
 #[test]
 fn the_client_of_the_guide_is_that_of_the_documentation() {
-    let page = read("src/guide/clients.md");
+    let page = read("src/guide/rust.md");
     let (_, client) = page.split_once("```rust,no_run\n").unwrap();
     let client = client.split("```").next().unwrap();
     let library = read("src/lib.rs");
