@@ -19,7 +19,6 @@
 //! | Let one process at a time do something | [`locks`] |
 //! | Use a store from any Redis client | [`redis`] |
 //! | Use a store from Rust and other languages | [`rust`] |
-//! | Run your own Thrift service as a cluster | [`services`] |
 //! | Learn what reads and writes guarantee, including conditional writes, counters and expiry | [`consistency`] |
 //! | Wait for a key, or for any key with a prefix, to change | [`watches`] |
 //! | Learn what happens when nodes crash, hang or lose contact | [`failures`] |
@@ -49,7 +48,7 @@ macro_rules! pages {
 }
 
 pages! {
-    all start programs joining operations upgrades tls status monitoring backup import durability rust services
+    all start programs joining operations upgrades tls status monitoring backup import durability rust
     consistency failures health clocks splits zones limits performance contributing original architecture
     python work simulator glossary recipes locks watches redis
 }

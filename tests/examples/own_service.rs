@@ -9,7 +9,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The command of the guide that copies the crate, with this folder in the place of `../visits`.
 fn copy_command(folder: &Path) -> String {
-    let page = include_str!("../../src/guide/services.md").lines();
+    let page = include_str!("../../src/guide/rust.md").lines();
     let mut lines = page.filter(|line| line.starts_with("cp -r examples/service ../visits"));
     lines
         .next()
