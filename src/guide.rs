@@ -4,7 +4,6 @@
 //! |---|---|
 //! | Start a few nodes and see what happens when they fail | [`start`] |
 //! | Spread files or jobs over several machines | [`work`] |
-//! | Look up the commands and their exit statuses | [`programs`] |
 //! | Connect nodes on several hosts into a cluster | [`joining`] |
 //! | Install, run as a service or in a container, stop and restart | [`operations`] |
 //! | Upgrade or downgrade a cluster, and see what stays compatible | [`upgrades`] |
@@ -48,7 +47,7 @@ macro_rules! pages {
 }
 
 pages! {
-    all start programs joining operations upgrades tls status monitoring backup import durability rust
+    all start joining operations upgrades tls status monitoring backup import durability rust
     consistency failures health clocks splits zones limits performance contributing original architecture
     python work simulator glossary recipes locks watches redis
 }
