@@ -15,11 +15,9 @@
 //! | Keep keys on disk and restart after a power cut | [`durability`] |
 //! | Use a store or share work from Python | [`python`] |
 //! | Build a rate limiter, sessions, live configuration or leader election | [`recipes`] |
-//! | Let one process at a time do something | [`locks`] |
 //! | Use a store from any Redis client | [`redis`] |
 //! | Use a store from Rust and other languages | [`rust`] |
 //! | Learn what reads and writes guarantee, including conditional writes, counters and expiry | [`consistency`] |
-//! | Wait for a key, or for any key with a prefix, to change | [`watches`] |
 //! | Learn what happens when nodes crash, hang or lose contact | [`failures`] |
 //! | Learn what happens when a node runs, but is slow or cannot be called | [`health`] |
 //! | Learn what happens when a clock is wrong or a machine sleeps | [`clocks`] |
@@ -49,5 +47,5 @@ macro_rules! pages {
 pages! {
     all start joining operations upgrades tls status monitoring backup import durability rust
     consistency failures health clocks splits zones limits performance contributing original architecture
-    python work simulator glossary recipes locks watches redis
+    python work simulator glossary recipes redis
 }

@@ -72,7 +72,7 @@ struct Known {
 
 impl RingClient {
     /// Returns an endless iterator that yields every key that starts with `prefix`, and then each change of such
-    /// a key. The guide explains [what a watch guarantees](crate::guide::watches).
+    /// a key. The guide explains [what a watch guarantees](crate::guide::recipes#what-a-watch-guarantees).
     ///
     /// ```no_run
     /// # let client = thrifty_p2p::client::RingClient::connect(&"127.0.0.1:9900".parse()?)?;

@@ -65,7 +65,7 @@ impl RingClient {
     }
 
     /// Returns an endless iterator that yields the state of `key`, and then each new state. The guide explains
-    /// [what a watch guarantees](crate::guide::watches).
+    /// [what a watch guarantees](crate::guide::recipes#what-a-watch-guarantees).
     ///
     /// ```no_run
     /// # let client = thrifty_p2p::client::RingClient::connect(&"127.0.0.1:9900".parse()?)?;

@@ -116,7 +116,7 @@ fn the_restore_drill_prints_what_the_guide_shows() {
 
 #[test]
 fn the_commands_that_take_a_lock_print_what_the_guide_shows() {
-    run_page("src/guide/locks.md", 5, typed_slowly);
+    run_page("src/guide/recipes.md", 5, typed_slowly);
 }
 
 #[test]

@@ -4,23 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import re
-import sys
 from pathlib import Path
 
-from nodes import SOON, Case, eventually, examples_of
+from nodes import SOON, Case, eventually
 
 from thrifty_p2p import Entry, Store
 
 
 class WatchTest(Case):
-    def test_the_examples_of_the_guide_print_their_comments(self) -> None:
-        peer = self.node("--bootstrap")
-        for example in examples_of("src/guide/watches.md"):
-            process, output = self.spawn(sys.executable, "-c", example, peer=peer)
-            process.wait(SOON)
-            self.assertEqual(output.read_text().splitlines(), re.findall(r"print.*# (.*)", example))
-
     def test_watches_deliver_writes_deletions_and_expiry_and_outlast_a_node(self) -> None:
         store = Store(*self.three(), text=True)
         store.put_many({"app/a": "1", "other": "1"})
