@@ -104,12 +104,12 @@ fn the_commands_that_spread_work_print_what_the_guide_shows() {
 }
 
 #[test]
-fn the_restore_drill_prints_what_the_guide_shows() {
+fn the_restore_drill_prints_what_the_guide_shows_also_when_it_is_pasted() {
     long_test!();
     let installed = |command: &str| {
         let is_program = command.starts_with("store");
         let directory = if is_program { "target/debug/" } else { "" };
-        typed_slowly(&format!("{directory}{command}"))
+        typed(&format!("{directory}{command}"))
     };
     run_page("src/guide/backup.md", 11, installed);
 }
@@ -191,8 +191,8 @@ fn every_page_of_the_guide_is_in_the_readme_and_in_the_documentation() {
         assert!(linked.contains(file), "{file:?} is not in the README");
         let name = file.file_stem().unwrap().to_str().unwrap();
         assert!(
-            module.contains(&format!("| [`{name}`] |")),
-            "{name} is not in the table of guide.rs"
+            module.contains(&format!("](crate::guide::{name})")),
+            "{name} is not in the contents of guide.rs"
         );
     }
 }
