@@ -11,5 +11,6 @@ mod consensus;
 mod firewalls;
 mod half_alive;
 mod hosts;
+mod production;
 mod splits;
 mod store;
