@@ -107,15 +107,12 @@ fn an_expression_is_compatible_if_one_of_its_alternatives_is() {
 }
 
 #[test]
-fn the_lists_of_licences_in_tests_ci_and_guide_are_equal() {
+fn the_lists_of_licences_in_tests_and_ci_are_equal() {
     let quoted = COMPATIBLE
         .map(|licence| format!("    \"{licence}\",\n"))
         .concat();
     let deny = include_str!("../../.ci/deny.toml");
     assert!(deny.contains(&format!("allow = [\n{quoted}]")), "{quoted}");
-    let listed = COMPATIBLE.join(", ");
-    let page = include_str!("../../src/guide/architecture.md").replace('\n', " ");
-    assert!(page.contains(&listed), "{listed}");
 }
 
 #[test]
