@@ -11,7 +11,7 @@
 //! - **Guarantees:** [consistency](crate::guide::consistency); [failures and partitions](crate::guide::failures);
 //!   [limits](crate::guide::limits); [performance](crate::guide::performance).
 //! - **Internals:** [architecture](crate::guide::architecture); [contributing](crate::guide::contributing);
-//!   [simulator](crate::guide::simulator); [glossary](crate::guide::glossary).
+//!   [glossary](crate::guide::glossary).
 
 // Each Markdown file ends with link definitions such as `[tls]: tls.md`, which work for people who read the
 // files directly. In rustdoc each page is a module, so the links must lead to modules instead. Markdown uses
@@ -31,5 +31,5 @@ pages! {
     work redis python rust recipes
     production operations durability tls monitoring backup upgrades
     consistency failures limits performance
-    architecture contributing simulator glossary
+    architecture contributing glossary
 }
