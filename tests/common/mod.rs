@@ -90,9 +90,6 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-#[allow(unused_imports)] // Only `programs/readme.rs` uses this name.
-pub use command_path as program;
-
 /// The path of one of the crate's commands.
 pub fn command_path(name: &str) -> &'static str {
     match name {

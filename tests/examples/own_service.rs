@@ -1,4 +1,4 @@
-//! Can the crate in `examples/service` be copied, built and run elsewhere?
+//! Tests that the crate in `examples/service` can be copied elsewhere, built and run.
 
 use std::path::Path;
 use std::process::Command;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::common::hosts::{Hosts, address};
-use crate::common::{NodeProcess, eventually, program, skip};
+use crate::common::{NodeProcess, command_path, eventually, skip};
 
 const PAGE: &str = include_str!("../../src/guide/production.md");
 const UNIT: &str = include_str!("../../examples/storeserver.service");
@@ -106,7 +106,7 @@ impl Site {
 
     /// Returns a shell that sees the files of a host, and stops at the first command that fails.
     fn shell(&self, host: usize, script: &str) -> Command {
-        let programs = Path::new(program("storeserver")).parent().unwrap();
+        let commands = Path::new(command_path("storeserver")).parent().unwrap();
         let mut shell = Command::new("unshare");
         shell
             .args(["--mount", "bash", "--norc", "-euo", "pipefail", "-c"])
@@ -114,7 +114,7 @@ impl Site {
             .current_dir(&self.directory)
             .env_clear()
             .env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
-            .env("PROGRAMS", programs)
+            .env("PROGRAMS", commands)
             .env("HOST", host.to_string())
             .env("ADDRESS", address(host));
         shell

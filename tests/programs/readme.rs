@@ -1,5 +1,4 @@
-//! Do the commands in the README and in the guide print what is shown there, and do their links lead
-//! somewhere?
+//! Tests that the commands in the README and the guide print the output shown there, and that all links resolve.
 //!
 //! The pages use the default ports from 9900 upward, one page at a time. A page is skipped, with a
 //! message, if another process uses one of the ports.
@@ -9,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::network::{default_ports, is_free};
-use crate::common::{console, example, program, skip};
+use crate::common::{command_path, console, example, skip};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -27,7 +26,7 @@ fn message(line: &str) -> String {
 /// What is run for a command that a reader types.
 fn typed(command: &str) -> Option<String> {
     if command.starts_with("cargo build") {
-        // Cargo has built the programs for this test already.
+        // Cargo has built the commands for this test already.
         return None;
     }
     match command.strip_prefix("cargo run -q --example ") {
@@ -64,7 +63,7 @@ fn typed_with_checked_stop(command: &str) -> Option<String> {
     ))
 }
 
-/// Runs every command of a page, of which there are at least `least`, in a folder like a clone.
+/// Runs every command of a page, of which there are at least `least`, in a directory like a clone.
 fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     let _ports = default_ports();
     if !(9900..9910).all(is_free) {
@@ -72,9 +71,9 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
         return;
     }
     let clone = tempfile::tempdir().unwrap();
-    let programs = Path::new(program("storeserver")).parent().unwrap();
+    let commands = Path::new(command_path("storeserver")).parent().unwrap();
     std::fs::create_dir(clone.path().join("target")).unwrap();
-    std::os::unix::fs::symlink(programs, clone.path().join("target/debug")).unwrap();
+    std::os::unix::fs::symlink(commands, clone.path().join("target/debug")).unwrap();
     let in_clone = |shell: &mut Command| {
         shell.current_dir(clone.path()).env_remove("RUST_LOG");
     };
@@ -107,8 +106,8 @@ fn the_commands_that_spread_work_print_what_the_guide_shows() {
 fn the_restore_drill_prints_what_the_guide_shows_also_when_it_is_pasted() {
     long_test!();
     let installed = |command: &str| {
-        let is_program = command.starts_with("store");
-        let directory = if is_program { "target/debug/" } else { "" };
+        let is_ours = command.starts_with("store");
+        let directory = if is_ours { "target/debug/" } else { "" };
         typed(&format!("{directory}{command}"))
     };
     run_page("src/guide/backup.md", 11, installed);
@@ -161,9 +160,9 @@ fn links(page: &str) -> Vec<&str> {
 fn the_links_of_the_readme_and_the_guide_lead_to_files() {
     let pages = pages();
     for (file, page) in &pages {
-        let folder = file.parent().unwrap();
+        let directory = file.parent().unwrap();
         for link in links(page) {
-            assert!(folder.join(link).is_file(), "{link} in {file:?}");
+            assert!(directory.join(link).is_file(), "{link} in {file:?}");
         }
         for (name, _) in &pages {
             let name = name.file_stem().unwrap().to_str().unwrap();

@@ -1,4 +1,4 @@
-"""Do locks exclude each other and report their loss, and do the recipes of the guide work?"""
+"""Tests that locks exclude each other and report their loss, and that the guide's recipes work."""
 
 from __future__ import annotations
 

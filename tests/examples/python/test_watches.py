@@ -1,4 +1,4 @@
-"""Do watches deliver what the guide says, in Python and in the shell?"""
+"""Tests that watches deliver what the guide describes, in Python and in the shell."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ class WatchTest(Case):
         store = Store(peer)
         store["a\n"] = "1"
 
-        def start(program: str, *arguments: str) -> Path:
-            path = os.path.join(os.environ["PROGRAMS"], program)
+        def start(command: str, *arguments: str) -> Path:
+            path = os.path.join(os.environ["PROGRAMS"], command)
             return self.spawn("env", "RUST_LOG=warn", path, "--watch", *arguments, peer=peer)[1]
 
         outputs = [start("storeget", "a\n"), start("storelist", "a"), start("storelist", "--json")]
