@@ -182,7 +182,7 @@ fn every_page_of_the_guide_is_in_the_readme_and_in_the_documentation() {
         .iter()
         .map(|link| Path::new(ROOT).join(link))
         .collect();
-    let module = read("src/guide.rs");
+    let module = read("src/guide/mod.rs");
     for (file, _) in pages()
         .iter()
         .filter(|(file, _)| !file.ends_with("README.md"))
@@ -191,7 +191,7 @@ fn every_page_of_the_guide_is_in_the_readme_and_in_the_documentation() {
         let name = file.file_stem().unwrap().to_str().unwrap();
         assert!(
             module.contains(&format!("](crate::guide::{name})")),
-            "{name} is not in the contents of guide.rs"
+            "{name} is not in the contents of guide/mod.rs"
         );
     }
 }

@@ -21,7 +21,7 @@ macro_rules! pages {
     (each $all:tt $($page:ident)*) => { $(pages!(one $page $all);)* };
     (one $page:ident [$($other:ident)*]) => {
         #[doc = concat!($("[", stringify!($other), "]: crate::guide::", stringify!($other), "\n"),*)]
-        #[doc = include_str!(concat!("guide/", stringify!($page), ".md"))]
+        #[doc = include_str!(concat!(stringify!($page), ".md"))]
         pub mod $page {}
     };
 }
