@@ -131,7 +131,7 @@ pub struct Membership {
     keeps_out_of_reach: bool,
     /// The members that the service has reported as unreachable. They get shorter suspect timeouts.
     urgent: BTreeSet<Location>,
-    /// The members that have left, and that neither this node nor its helpers reached at the last attempt.
+    /// The members that have left, that refused the last probe, and that the helpers could not reach either.
     unreachable_leavers: BTreeSet<Location>,
     /// The probes that are queued outside the regular schedule, with their due times.
     probe_queue: Timers,

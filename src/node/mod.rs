@@ -276,7 +276,7 @@ impl Node {
         self.read(Membership::is_overloaded)
     }
 
-    /// Returns true if the member has left, and neither this node nor the helpers that it asked could reach it.
+    /// Returns true if the member has left, has refused a probe, and could not be reached by the helpers either.
     pub(crate) fn is_unreachable_leaver(&self, location: &Location) -> bool {
         self.read(|membership| membership.is_unreachable_leaver(location))
     }

@@ -222,7 +222,11 @@ impl Membership {
         if member.status == Status::Left {
             // The leaving process has probably exited, so stop probing it.
             self.end_cut_link(target);
-            self.unreachable_leavers.insert(target.clone());
+            // A timeout, of the probe or of all helpers, may only mean that a node was slow.
+            let was_refused = matches!(probe.failure, Failure::Refused | Failure::Rejected);
+            if was_refused && !probe.is_cut_off {
+                self.unreachable_leavers.insert(target.clone());
+            }
             return;
         }
         let has_refuted = member.incarnation != probe.incarnation;

@@ -55,7 +55,7 @@ impl Membership {
         self.ring.contains(location) || self.status_of(location) == Some(Status::Left)
     }
 
-    /// Returns true if the member has left, and neither this node nor the helpers that it asked could reach it.
+    /// Returns true if the member has left, has refused a probe, and could not be reached by the helpers either.
     pub(crate) fn is_unreachable_leaver(&self, location: &Location) -> bool {
         self.unreachable_leavers.contains(location)
     }

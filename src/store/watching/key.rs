@@ -137,7 +137,7 @@ impl KeyWaits {
             }
             // A lost connection says nothing about the replica, because the monitor may have closed it.
             if error.refuses_connections() {
-                self.peers.on_no_reply(replica, true);
+                self.peers.on_unreachable(replica, &error);
             }
             let kind = error.refusal_kind().unwrap_or(RefusalKind::Unavailable);
             kind.because(error.to_string())

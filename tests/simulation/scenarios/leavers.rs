@@ -1,6 +1,6 @@
 //! Tests that the members go on without a leaving node once its process has exited, and no sooner.
 
-use crate::kernel::Link::{Drops, Rejects};
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{eventually, ms, now, sleep};
 use crate::run::simulate_seeds;
 use crate::scene::{NO_PULLS, Scene, next_call};
@@ -59,6 +59,21 @@ fn writes_soon_go_on_without_a_node_that_is_killed_while_it_leaves() {
         scene.kill(leaver);
         assert!(scene.put(next));
         assert!(now() - began < ms(500), "{:?}", now() - began);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_is_not_given_up_because_the_helpers_are_slow_to_reply() {
+    simulate_seeds(4, |_| {
+        let (scene, [leaver, next, helper]) = Scene::of("--replicas 1");
+        scene.spoil(&[next], &[helper], DelaysCalls("ping_req", ms(5_000)));
+        scene.spoil(&[next], &[leaver], Rejects);
+        scene.interrupt(leaver);
+        next_call("ping_req");
+        sleep(ms(2_000));
+        scene.heal();
+        assert_eq!(scene.wait_for_end(leaver), 0);
         scene.finish();
     });
 }
