@@ -4,6 +4,9 @@
 //! lookups in two other crates with the same number of points per node. The output shows the median of the
 //! rounds, and its ratio to md5 alone.
 //!
+//! On an Intel Xeon, a ring of 1,000 nodes takes 1,032 kB. Finding the owner of a key takes 281 ns, of which 181 ns
+//! is the md5 hash, and adding a node takes 319 µs.
+//!
 //!     cargo run --release --example rings
 
 use std::hint::black_box;

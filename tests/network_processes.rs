@@ -3,6 +3,8 @@
 //! The measured figures are printed to stderr (`--nocapture`). A change has spread when the last
 //! node has logged it. The rings are compared afterwards, because calls to all nodes take more
 //! time than the change.
+//!
+//! `NETWORK_ROUNDS=100` runs 100 rounds of the test that starts ten nodes at once.
 
 mod common;
 #[macro_use]

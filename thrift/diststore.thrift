@@ -759,6 +759,9 @@ struct Promises {
 service Store extends locator.Locator {
     /* ---------- Part 1: methods for clients ---------- */
 
+    /* Keys and values are `string` in the original and `binary` here. Both have the same encoding. */
+    /* `write` is not called `set`, because the Thrift compiler reserves that word. */
+
     /** The read of 2009. It returns an empty value for a missing key. Prefer `fetch`. */
     binary get(1: binary key),
     /** The write of 2009, which is not acknowledged. Prefer `write`. */

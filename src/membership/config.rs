@@ -66,7 +66,8 @@ pub(crate) const ONE_WAY_TIME: Duration = Duration::from_millis(1_500);
 const _: () = assert!(ONE_WAY_TIME.as_millis() > PROBE_INTERVAL.as_millis());
 
 /// A node that has not heard from another member for this long is isolated. It may soon be declared down, so it stops
-/// serving.
+/// serving. The other members must take longer than this to declare the node down, or it could answer reads after
+/// it has been replaced. The exception is a member that refuses connections and shows a sign of an exit.
 pub(crate) const ISOLATED_AFTER: Duration = Duration::from_secs(2);
 const _: () = assert!(ISOLATED_AFTER.as_millis() > PROBE_INTERVAL.as_millis());
 

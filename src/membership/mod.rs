@@ -124,7 +124,7 @@
 //! | `member`, `tags`, `table`, `gossip` | the member record, its tags, the table of all records, and the gossip message |
 //! | `action`, `event`, `core/reports` | the outputs: calls to make, and events |
 //! | `config` | all constants, with their units and reasons |
-//! | `core/timers`, `rng` | data structures |
+//! | `core/timers` | deadlines, at most one for each location |
 
 mod action;
 pub mod config;

@@ -74,7 +74,8 @@ impl Tags {
         zone.filter(|zone| !zone.is_empty())
     }
 
-    /// Returns the member's weight in [rendezvous hashing](crate::hashing::rendezvous), which is 1 without a tag `weight`.
+    /// Returns the member's weight in [rendezvous hashing](crate::hashing::rendezvous), which is 1 without a tag
+    /// `weight`.
     ///
     /// # Errors
     /// Fails if the tag is not a valid weight. Such a member counts with the default weight.

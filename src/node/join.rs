@@ -2,6 +2,12 @@
 //!
 //! A node starts to serve calls before it looks for a peer, so two nodes that start at the same moment
 //! find each other.
+//!
+//! The node that starts a cluster chooses the cluster id. Both sides of a network partition keep that id, so they
+//! merge again. Legacy nodes have no cluster id, so a node that joins only legacy nodes receives none.
+//!
+//! The log lines `Initiating the network...` and `Joining the network...` come from the original program, and must
+//! keep their wording.
 
 use std::net::IpAddr;
 use std::time::Duration;

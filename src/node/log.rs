@@ -1,4 +1,5 @@
-//! Logs membership events, using the wording of the original Python program where it has one.
+//! Logs membership events, using the wording of the original Python program where it has one. The lines `added …`
+//! and `removed …` must keep that wording.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -16,6 +16,8 @@
 //! A single lock guards the state machine. It is never held during a call, so nodes cannot deadlock
 //! each other. Requests do not need the lock to read the ring: they read a snapshot that the driver
 //! replaces after each change.
+//!
+//! A node is built on an [`endpoint`], which holds the bound port, the advertised location and the shutdown flag.
 
 mod activity;
 mod addresses;

@@ -1,5 +1,7 @@
 //! The implementations of the commands. The binaries in `src/bin` only call into this module, so that the code of
 //! all commands is compiled once.
+//!
+//! [`cli`] has what the commands share: options, logging, signals, output and exit statuses.
 
 pub mod cli;
 pub mod locatekeys;

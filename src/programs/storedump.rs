@@ -213,6 +213,7 @@ fn is_forbidden(error: &io::Error) -> bool {
     matches!(errno, Some(EACCES | EBUSY | EPERM | EROFS | EXDEV))
 }
 
+/// Copies the finished dump into a target that cannot be replaced by renaming, such as a bind mount.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let (mut from, mut to) = (File::open(from)?, File::create(to)?);
     io::copy(&mut from, &mut to)?;

@@ -1,4 +1,7 @@
 //! `storeput`: writes one key.
+//!
+//! A legacy node does not acknowledge a `put`. With such a node, the command reads the key for up to five seconds,
+//! until the new value appears.
 
 use std::ffi::{OsStr, OsString};
 use std::io;

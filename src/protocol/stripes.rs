@@ -3,7 +3,7 @@
 use super::placement::Key;
 
 /// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
-/// small.
+/// small. A table with 4,096 stripes was not measurably faster.
 pub const STRIPES: usize = 256;
 
 /// The position at which a scan of the table resumes.

@@ -26,7 +26,8 @@ pub struct ServerLimits {
     /// How long a TLS handshake may take.
     pub handshake_timeout: Duration,
     /// How long a message may stall once it has started to arrive, and how long the peer may stall while
-    /// it reads a reply. A transfer stalls when it falls behind 8 KiB a second. Idle timeouts are also checked at this interval.
+    /// it reads a reply. A transfer stalls when it falls behind 8 KiB a second. Idle timeouts are also checked at
+    /// this interval.
     pub message_timeout: Duration,
     /// The largest incoming message, in bytes.
     pub max_message: usize,

@@ -17,6 +17,8 @@
 //! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
 //! adds deadlines to TCP. While the direct link to a peer is cut, pools reach the peer through another
 //! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout.
+//!
+//! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
 
 #[doc(hidden)]
 pub mod batcher;

@@ -5,6 +5,8 @@
 //! deadlock. It also cannot be stopped, and limits neither connections nor waiting times. This server
 //! binds its port before the node announces itself, and lets calls in progress finish when it stops.
 //!
+//! An event loop (`epoll` with one or two threads) was measured with 8 and with 50 connections, and was not faster.
+//!
 //! [`ServerLimits`] restricts the number of connections, both in total and per address. It also sets
 //! the maximum message size and the timeouts for messages, replies and idle connections. Strings and
 //! lists have fixed limits. The server closes a connection that sends malformed input, and logs at most

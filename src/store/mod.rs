@@ -18,7 +18,8 @@
 //!
 //! This table is for contributors. A part may use only the parts in the rows below its own, and
 //! `tests/programs/layers.rs` reads the table to check that. The constructor of each part lists the parts that
-//! it calls.
+//! it calls. What the store shares with its clients, such as placements, requests and their Thrift form, is in
+//! `src/protocol`.
 //!
 //! | part | what it does |
 //! |---|---|
@@ -40,6 +41,21 @@
 //! | `peer_wire` | Encodes and decodes the messages that only nodes exchange. |
 //! | `rebalance` | Decides the steps from one placement to the next, without making calls or starting threads. |
 //! | `table`, `replicated_write` | Define the in-memory table, and a write on its way to the replicas. |
+
+// A thread that needs several locks takes them in this order:
+//
+// 1. The listing lock (`client_reads/lister.rs`).
+// 2. Key locks, in sorted order (`storage/key_locks.rs`).
+// 3. The consensus state, which is held while promises are synced (`consensus/driver.rs`).
+// 4. The rebalance (`cluster/view.rs`).
+// 5. The membership (`src/node/shared.rs`).
+// 6. The pending writes of one coordinator (`storage/pending_writes.rs`).
+// 7. A stripe of the table (`table/mod.rs`).
+// 8. A shard of the result cache (`dedup/result_cache.rs`).
+// 9. The disk queue (`durable/committer.rs`).
+//
+// Only the first two are held during a call to another node. Those calls take neither lock at the other node, so
+// nodes cannot wait for each other in a cycle. `writing` describes the exception for legacy nodes.
 
 pub(crate) mod access;
 mod client_reads;

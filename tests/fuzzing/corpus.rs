@@ -2,6 +2,9 @@
 //!
 //! A line of a file is a name, a tab and the input in hexadecimal digits. A line that begins with
 //! `#` is a comment. An input that has found a fault is never removed.
+//!
+//! When an input finds a bug, the fuzzer prints it in hexadecimal. Add it as a new line, so that every later run
+//! tries it.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,7 @@
 //! Tests that released commands, users' programs and data keep working. `src/guide/upgrades.md` says what is promised.
+//!
+//! The tests compile code written against each released Rust API, open released data directories, and upgrade and
+//! downgrade a store under load. `src/guide/contributing.md` explains how to run them with a release's commands.
 
 #[macro_use]
 #[path = "../common/long.rs"]

@@ -29,7 +29,7 @@ const SETTLE_TIME: Duration = ms(30_000);
 /// After this time some owners may have dropped a tombstone.
 const TOMBSTONE_AGE: Duration = ms(3_600_000);
 
-/// Takes the place of the option `--data`.
+/// Replaces the option `--data` in a scenario that needs the real database instead of rows in memory.
 pub const DATABASE: &str = "--data=database";
 
 /// Where the node of a host listens.

@@ -3,6 +3,8 @@
 
     leave_out.py [TEXT...]  tries every rule, or the rules whose names contain one of the texts
 
+A rule counts as found if one of its scenarios fails without the rule, and passes with it under the same seed.
+
 A copy of the crate in `target/leave_out` gets a switch for each rule, and is built once. Needs Python 3.11.
 """
 

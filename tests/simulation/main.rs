@@ -16,7 +16,16 @@
 //! | `run`, `story` | a process for each seed, and what it prints |
 //! | `scenarios` | the tests |
 //!
-//! The guide's page on the simulator tells how to repeat a run.
+//! Tests with real processes cover what is not simulated:
+//!
+//! * the database's own thread (`store/power_cuts.rs`, `store/data_directory.rs`, `store/full_disks.rs`),
+//! * signals to process 1, and `nohup` (`faults/container.rs`, `network_processes.rs`),
+//! * a parent that runs beside its fork (`store/forks.rs`),
+//! * clocks during a suspend (`store/clocks.rs`),
+//! * limits on threads and descriptors (`faults/host.rs`),
+//! * the cost of computation (`store/busy_host.rs`).
+//!
+//! `src/guide/contributing.md` explains how to repeat a run and how to add a scenario.
 
 #![cfg(target_os = "linux")]
 

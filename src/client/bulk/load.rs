@@ -3,6 +3,9 @@
 //! Lines are written in batches, and each batch completes before the next one starts. So if a key appears on
 //! several lines, the last line wins. The client sends the pairs of one batch to all primaries in parallel,
 //! while the next batch is being read.
+//!
+//! The write of a value that expires carries the remaining time to live, which the node counts from the moment it
+//! executes the write. Each load therefore makes the value expire slightly later.
 
 use std::io::BufRead;
 use std::mem;

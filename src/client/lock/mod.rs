@@ -3,6 +3,14 @@
 //! A lock is a key with an expiry, whose value names its holder. [`claim`] has the calls that take, renew and
 //! delete that key. [`lease`] tracks for how long the holder may rely on it, and runs the renewals. The Python
 //! package follows the same rules, so holders in both languages exclude each other.
+//!
+//! A contender watches the key until it has no value. It then writes its own value with a time to live, on the
+//! condition that the key still has none. The version of that write is the fencing token.
+//!
+//! A renewal writes the value again and a release deletes the key, both on the condition that the key has the
+//! holder's version. If that condition fails but the key still has the holder's value, the holder continues with
+//! the new version. The holder counts its time from when it sent the last successful write, and subtracts a margin
+//! for clock errors.
 
 mod claim;
 mod lease;

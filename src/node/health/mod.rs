@@ -18,7 +18,13 @@
 //! 6. The member keeps having itself examined, and returns under a new generation once it has been healthy
 //!    for its **probation** (`probation`). A member that was leaving exits instead.
 //!
+//! If the member accepts no connections, or accepts them too late, the accuser puts the verdict into its reply to
+//! the member's next gossip. A member that can open no connections asks a caller to be its accuser.
+//!
 //! A node that keeps losing contact reports that fault itself, and skips the probes of step 3 (`flapping`).
+//!
+//! The fail-slow detectors IASO (Panda et al. 2019) and Perseus (Lu et al. 2023) also compare a node with its
+//! peers.
 //!
 //! # What a member that is out of service still is
 //!

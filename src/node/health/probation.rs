@@ -1,4 +1,7 @@
 //! The faulty member's side of a health check: it goes out of service, and returns after a probation.
+//!
+//! The member also returns if the cluster comes to need it, if no other member is left in service, or if no member
+//! has been able to examine it for a while. A member that is called by the others but cannot call them stays out.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

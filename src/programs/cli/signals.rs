@@ -1,5 +1,13 @@
 //! What each kind of command does on a signal. For example, the first signal makes a node leave gracefully, and
-//! the second makes it exit immediately.
+//! the second makes it exit immediately. A node that has left exits with status 0. The other commands end as
+//! follows:
+//!
+//! * `storedump FILE` removes its temporary file, `storeload` and a `storedel` of many keys report how far they got,
+//!   and `--watch` of a status command restores the terminal. After SIGTERM or SIGHUP they exit with status 130.
+//! * `storebench` prints its results and deletes its keys. After SIGTERM or SIGHUP it exits with its usual status.
+//! * A command that follows events or watches keys exits with status 0 after SIGTERM or SIGHUP.
+//! * `storelock` exits as its command does.
+//! * Any other command dies of the signal.
 
 use std::sync::OnceLock;
 use std::time::Duration;

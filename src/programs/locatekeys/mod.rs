@@ -3,6 +3,8 @@
 //! One thread reads keys and adds them to the `Listing`. The main thread flushes the listing regularly, so that
 //! output appears promptly even when the input is slow. It also updates the listing when the members change.
 //! A single lock guards the listing and its output, and no network call is made while that lock is held.
+//!
+//! The command is not called `locate`, because that name belongs to the system's file finder.
 
 mod input;
 mod listing;

@@ -185,7 +185,8 @@ impl<'a, N: Network> NetworkScan<'a, N> {
     ///
     /// # Errors
     /// Fails with the last error if the chunk cannot be read before the deadline. Fails at once if a member does
-    /// not support scans, if the members are out of the caller's reach, or if keys may be on the other side of a network partition.
+    /// not support scans, if the members are out of the caller's reach, or if keys may be on the other side of a
+    /// network partition.
     pub fn next_chunk(&mut self, deadline: impl Into<Instant>) -> Result<Option<Chunk>, Error> {
         if self.next == STRIPES {
             return Ok(None);

@@ -95,7 +95,9 @@ impl Credentials {
         })
     }
 
-    /// Checks that peers are at least as likely to accept these credentials as the `current` ones.
+    /// Checks that peers are at least as likely to accept these credentials as the `current` ones. The certificate
+    /// must be valid now and issued by a CA in the CA file, unless the current certificate has a fault that is at
+    /// least as bad.
     ///
     /// Files that are replaced one after the other pass through combinations that would lock this process out,
     /// such as a new certificate next to the old CA.

@@ -1,4 +1,7 @@
 //! [`serve()`] and [`serve_base()`] run a service until it is asked to stop.
+//!
+//! The log lines `Starting the server at …` and `done.` come from the original program, and must keep their
+//! wording.
 
 use log::{info, warn};
 use thrift::server::TProcessor;

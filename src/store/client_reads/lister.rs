@@ -22,7 +22,8 @@ const MAX_PAGE_KEYS: usize = 65_536;
 /// The maximum size of the keys in a page that a node returns, in bytes.
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Pages with up to this many keys are cheap, so a node builds any number of them at the same time.
+/// Pages with up to this many keys are cheap, so a node builds any number of them at the same time. Larger pages
+/// are built one at a time.
 const SMALL_PAGE_KEYS: usize = 1_000;
 
 /// Lists the keys of the whole cluster for clients that talk to only one node. Shared between threads.

@@ -45,6 +45,7 @@ pub(crate) struct View {
     /// The number of times that calls have been retried.
     pub retries: AtomicU64,
     storage: Arc<Storage>,
+    /// Guards the state machine. A read or a write takes this lock only while members change or fail.
     rebalance: UnfairMutex<Rebalance>,
     /// The latest membership revision that has been applied to the rebalance.
     rebalanced_revision: AtomicU64,

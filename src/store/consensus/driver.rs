@@ -41,7 +41,8 @@ const TICK: Duration = Duration::from_millis(50);
 /// lease, so several calls can fail before the lease expires.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time between two calls in a large cluster if neither node is a hub, whether or not the report changes.
+/// The time between two calls in a large cluster if neither node is a hub, whether or not the report changes. It is
+/// a third of `CONTACT_MS`, so that all pairs of members stay in contact.
 const SLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a caller thread sleeps at a time while its target needs no regular calls. Any change wakes the thread.

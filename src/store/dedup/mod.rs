@@ -14,9 +14,13 @@
 //! | The cluster has restarted. | The disk keeps the id of the last write of each key. | [`transfer`] |
 //! | The result may be elsewhere. | It asks all members before it executes the write. | `deduplicator` |
 //!
+//! Attempts stop before their result is forgotten. Each attempt carries a deadline on the primary's own clock, the
+//! primary starts no attempt after its deadline, and results are cached for longer than any deadline.
+//!
 //! If a result may have been lost, the write is not executed again, and the client is told that the outcome
-//! is unknown. The opposite case exists too: a replica can have a cached result for a write that will never
-//! take effect. The module `skipped` removes such results, so that a retry of the write is executed.
+//! is unknown. This can happen when the cache overflows, and after a restart of the whole cluster. The opposite
+//! case exists too: a replica can have a cached result for a write that will never take effect. The module
+//! `skipped` removes such results, so that a retry of the write is executed.
 //!
 //! The result of an increment also has a number. `sums` keeps those numbers, which travel with the results.
 //!

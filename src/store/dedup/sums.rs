@@ -4,6 +4,8 @@
 //! only says which number belongs to an id and a version. That never changes, so nothing here has to be
 //! corrected after a rollback or a skipped write. If a number is missing, the client is told that the outcome
 //! is unknown.
+//!
+//! The disk needs no field for the number, because the number is the value of the key.
 
 use std::collections::HashMap;
 

@@ -10,6 +10,8 @@
 //! after a crash. When there is space again, it is reopened with the worker.
 //!
 //! Fjall frees no space while it is idle, so the engine reviews its files (`waste`) and frees the space itself.
+//! When a review starts an empty journal, the old journal is removed only after all its data is synced in the
+//! tables.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

@@ -3,6 +3,8 @@
 //! The on-disk key is the key's ring position (its point) in big-endian order, followed by the key itself.
 //! Rows therefore sort in the same order as the table, and each stripe is one contiguous range. A row contains
 //! flags, the version, the write's id (if known), the expiry time (if any), and the value.
+//!
+//! A tombstone stays on disk for an hour, and takes the size of its key plus about 40 bytes.
 
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};

@@ -2,7 +2,7 @@
 //!
 //! A legacy node serves one connection until it closes, and it serves no one while it forwards a call. A failed
 //! call therefore says little about the node's health, but it does cost the caller time. After a failure, the
-//! node is skipped for a moment.
+//! node is skipped for a moment. A suspected node is skipped too, so a read does not wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ impl LegacyNodes {
     }
 
     /// Sends entries to the legacy nodes that own their keys, and waits until the puts have been processed. The
-    /// primary calls this before it applies the entries.
+    /// primary calls this before it applies the entries. A deletion is sent as an empty value.
     pub fn put_to_legacy_owners(&self, entries: &[(Key<'_>, &Entry)]) {
         let deadline = Instant::now() + CALLS_TIME;
         for (peer, indexes) in self.by_legacy_owner(entries.iter().map(|(key, _)| *key)) {

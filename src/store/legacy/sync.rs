@@ -1,4 +1,8 @@
 //! Keeps legacy nodes up to date: resends writes that they may have missed, and spot-checks their other keys.
+//!
+//! When the ring changes, or a legacy node returns or restarts, all keys that the node owns are compared. A key is
+//! sent if the legacy node has no value for it or may have missed a newer write. The last of our nodes to leave
+//! sends every key to its legacy owner and reads it back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

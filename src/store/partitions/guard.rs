@@ -25,7 +25,8 @@ const NO_QUORUM: &str = "this node cannot reach a majority of the members and ha
                          (--on-split stop); try a node on the other side of the network partition";
 
 /// How long a restarted node waits for its former members to answer before it reports them as missing. Until
-/// they answer, the node cannot tell whether the cluster is running or has shut down.
+/// they answer, the node cannot tell whether the cluster is running or has shut down. Requests wait during this
+/// time, and are refused afterwards if members are still missing.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 
 /// Decides whether this node may answer a client's call. Shared between threads.

@@ -4,6 +4,12 @@
 //! default both sides keep serving. When the partition heals, the higher version of each key wins, and
 //! [`losses`] counts the keys that lost a value.
 //!
+//! Letting the higher version win is acceptable only between two writes of clients. The deletion of an expired
+//! value therefore ranks just above that value (`writing::primary::preparation`). A rollback cannot rank that low,
+//! so a primary does not give up on a write while another side may exist. A node that cannot report a key as
+//! missing executes no write that depends on the key's value (`rebalance::gaps`), and neither does any node while
+//! the sides merge (`rebalance::merge`).
+//!
 //! With `--on-split stop`, a node serves only while it holds a lease from the
 //! [`consensus`](super::consensus). If any member runs a version without consensus, nodes need confirmations
 //! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.

@@ -3,7 +3,9 @@
 //! A node may already have many of the keys, from its data directory or from before a network partition. It
 //! then sends digests of its keys with each request, and the source skips the buckets whose digests match.
 //! The digests of one request cover as many buckets as it takes to fill them, so the number of requests depends
-//! on the amount of data. A source of an older release compares only one stripe for each request.
+//! on the amount of data: one for about 8,000 keys, and one for each page of changed keys. A source of version
+//! 0.1.0 compares only one stripe for each request. That takes at least 256 requests, so a table of less than 4 MiB
+//! is simply copied again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

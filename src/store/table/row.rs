@@ -12,6 +12,9 @@
 //!
 //! A large row keeps its key and value in a [`Value`] of their own. Readers share that allocation, so that no
 //! long copy is made while a stripe is locked.
+//!
+//! The memory of deleted small rows goes back to the operating system when their chunk shrinks (`chunks`), although
+//! the heap may keep the space of their index entries.
 
 use crate::protocol::placement::Key;
 use crate::protocol::versions::{Entry, Value, written_at};

@@ -8,6 +8,8 @@
 //! This module therefore handles any complete call that is encoded exactly as generated clients encode it.
 //! Other encodings, such as an old-style header or an extra field, fall through to the generated code. The
 //! fuzzer checks that both paths produce the same bytes.
+//!
+//! A custom reader for the rest of the Thrift protocol made no measurable difference.
 
 use std::sync::Arc;
 

@@ -18,7 +18,8 @@ use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
 use crate::sys::Instant;
 
-/// How long a primary keeps a caller waiting for a pending write to commit.
+/// How long a primary keeps a caller waiting for a pending write to commit. It is shorter than the reply timeout in
+/// `PEER_TIMEOUTS`, so that the answer "still pending" arrives in time.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a `get` may take while the cluster has legacy nodes. A legacy node serves no other calls while it

@@ -5,7 +5,9 @@
 //!
 //! A feed is *complete* while it follows all members of its placement, and all of them are settled in that
 //! placement. If a watcher lists the prefix at such a time, each write is either in the listing or reaches the feed
-//! later. The feed adds a gap to its log whenever it may have missed a key, and whenever it becomes complete.
+//! later. The feed adds a gap to its log whenever it may have missed a key, and whenever it becomes complete. A key
+//! may have been missed if a member's log overflows, a member restarts, or the placement changes. After a gap, the
+//! client lists the prefix and compares versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
