@@ -5,13 +5,15 @@
 //!   [Python](crate::guide::python); [Rust and other languages](crate::guide::rust);
 //!   [recipes for counters, locks and watches](crate::guide::recipes).
 //! - **Operating it:** [a production setup](crate::guide::production);
-//!   [adding, replacing and restarting nodes](crate::guide::operations); [durability](crate::guide::durability);
-//!   [TLS](crate::guide::tls); [monitoring](crate::guide::monitoring); [backup and import](crate::guide::backup);
+//!   [adding, replacing and restarting nodes](crate::guide::operations); [data on disk](crate::guide::durability);
+//!   [TLS](crate::guide::tls); [status and metrics](crate::guide::monitoring);
+//!   [backup and import](crate::guide::backup);
 //!   [upgrades and legacy nodes](crate::guide::upgrades).
-//! - **Guarantees:** [consistency](crate::guide::consistency); [failures and partitions](crate::guide::failures);
-//!   [limits](crate::guide::limits); [performance](crate::guide::performance).
-//! - **Internals:** [architecture](crate::guide::architecture); [contributing](crate::guide::contributing);
-//!   [glossary](crate::guide::glossary).
+//! - **Guarantees:** [the consistency model](crate::guide::consistency);
+//!   [failures and partitions](crate::guide::failures);
+//!   [known limits](crate::guide::limits); [measured performance](crate::guide::performance).
+//! - **Internals:** [the architecture](crate::guide::architecture); [how to contribute](crate::guide::contributing);
+//!   [the glossary](crate::guide::glossary).
 
 // Each Markdown file ends with link definitions such as `[tls]: tls.md`, which work for people who read the
 // files directly. In rustdoc each page is a module, so the links must lead to modules instead. Markdown uses
