@@ -121,8 +121,8 @@ impl Restart {
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
         let state = directory.state();
-        // The cluster last ran with `--on-split continue`, so its members may have changed without a vote. Any
-        // saved promises are older than that, and must not be used if the cluster returns to `--on-split stop`.
+        // If the last run used `--on-split continue`, the members may have changed without a vote. Forget the
+        // promises, so that a later run with `stop` cannot use them.
         if state.is_some_and(|state| !state.stops_on_split) {
             promises.forget();
         }

@@ -203,6 +203,7 @@ fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(nodes))
         .with_client_auth_cert(chain, key)?;
+    // Without resumption, the certificate is checked on every connection.
     config.resumption = Resumption::disabled();
     Ok(config)
 }

@@ -103,8 +103,8 @@ impl Plan<'_> {
             if !self.has_older_nodes {
                 return None;
             }
-            // Turn the consensus off with an empty list, because an older node cannot take part. This step
-            // does not wait for leases to expire, so it must come after all other changes, such as removals.
+            // An older node cannot vote, so propose an empty list of members, which turns consensus off. Removals
+            // must be finished first, because they wait for leases to expire and this step does not.
             members.clear();
         }
         Some(Configuration {

@@ -1,13 +1,14 @@
 //! Writing: how a write travels from the node that a client calls to the primary of its key, and how the primary
 //! executes it.
 //!
-//! 1. The `writer` on the node that the client called checks the write, and gives it an id and a deadline.
-//!    It repeats the next step until the write has a result or the deadline has passed.
-//! 2. The write reaches the `inbox` of the key's primary. If that is another node, `protocol::forwarder` sends it
-//!    there, in one batch with other writes and with its deadline on the primary's clock.
-//! 3. The `primary` locks the key, so that the writes of one key run one after another. It recognizes a
-//!    retry, checks the write's condition, and assigns a version that is larger than the previous version.
-//! 4. The module `replication` sends the write to the other replicas and commits it.
+//! 1. A client's write arrives through `thrift_port`, or from the Redis port through `access`. It becomes a
+//!    `WriteRequest`, which has an id, a deadline and, if the value is to expire, a `Lifetime`.
+//! 2. The `writer` checks the request, and repeats the next step until there is a result or the deadline has passed.
+//! 3. The request goes to the `inbox` of the key's primary, in one batch with other writes (`WriteQueue`). If the
+//!    primary is another node, `protocol::forwarder` sends the batch to that node's `thrift_port`.
+//! 4. The `primary` locks the key, so that the writes of one key run one after another. It recognizes a retry,
+//!    checks the condition, assigns a larger version, and turns the lifetime into an expiry in cluster time.
+//! 5. The module `replication` sends the write to the other replicas and commits it.
 //!
 //! Two more modules start writes. `expiry` deletes values whose time to live has passed, and `oneway_puts`
 //! executes the `put` call of the legacy protocol, which has no reply.

@@ -65,8 +65,8 @@ impl Rest {
 }
 
 impl Core {
-    /// Returns the [`targets`](Core::targets) that need no regular calls, because the relay covers them. They
-    /// must still be sent this node's report whenever it changes.
+    /// Returns the [`targets`](Core::targets) that need no regular calls, because both they and this node stay in
+    /// contact through the relay. The caller must still call them when this node's report changes.
     pub fn resting_targets(&self) -> BTreeSet<Location> {
         let resting = self.resting_peers();
         resting.map(|member| member.node.location.clone()).collect()
