@@ -28,8 +28,6 @@ const PEEKED_BYTES: u64 = 1024;
 /// the key on the ring. Special bytes are escaped as \t, \n, \r, \\, or \x followed by two hexadecimal
 /// digits.
 ///
-/// With --prefix, the lines are in byte order instead, unless a node is too old to list its keys in order.
-///
 /// Nodes may join and leave during the dump. The dump is not a snapshot: a pair that is written or deleted
 /// while the command runs may or may not be included.
 #[derive(Parser)]
