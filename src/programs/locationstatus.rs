@@ -152,9 +152,7 @@ fn leave(dialer: &Dialer, node: &Location) -> Result<(), Error> {
     loop {
         let members = dialer.call(LocatorSyncClient::new, node, |node| node.members());
         let gossip = match members {
-            Err(e) if e.refuses_connections() || matches!(e, Error::ConnectionLost(..)) => {
-                return Ok(());
-            }
+            Err(e) if has_closed_its_port(&e) => return Ok(()),
             members => members?,
         };
         let own = gossip.members.into_iter().flatten();
@@ -168,5 +166,33 @@ fn leave(dialer: &Dialer, node: &Location) -> Result<(), Error> {
             return Err(Error::Usage(format!("{node} {why}")));
         }
         thread::sleep(PAUSE);
+    }
+}
+
+/// Returns true if a call has failed in one of the ways in which it fails at a node that exits. The port may close
+/// before the connection is made, while it waits to be accepted, during the TLS handshake, or during the call.
+fn has_closed_its_port(error: &Error) -> bool {
+    match error {
+        Error::Refused(..) | Error::ConnectionLost(..) => true,
+        Error::Tls(_, thrift::Error::Transport(e)) => {
+            e.kind == thrift::TransportErrorKind::EndOfFile
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind::{self, ConnectionReset, InvalidData, TimedOut, UnexpectedEof};
+
+    use super::*;
+
+    #[test]
+    fn a_connection_that_ends_while_it_is_being_made_shows_that_the_node_has_left() {
+        let node = "127.0.0.1:9900".parse().unwrap();
+        let has_left =
+            |kind: ErrorKind| has_closed_its_port(&Error::of_handshake(&node, kind.into()));
+        assert!(has_left(ConnectionReset) && has_left(UnexpectedEof));
+        assert!(!has_left(TimedOut) && !has_left(InvalidData));
     }
 }
