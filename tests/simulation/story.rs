@@ -37,9 +37,9 @@ pub fn check_consensus() {
             !line.contains("both sides of a network partition may have served"),
             ".{host}: {line}"
         );
-        if let Some((stamp, seats)) = line.split_once(", seats: ") {
-            let first = *decided.entry(stamp).or_insert(seats);
-            assert!(first == seats, "two decisions: {stamp}\n{first}\n{seats}");
+        if let Some((id, members)) = line.split_once(", members: ") {
+            let first = *decided.entry(id).or_insert(members);
+            assert!(first == members, "two decisions: {id}\n{first}\n{members}");
         }
     }
     let has_decisions = lines.iter().any(|(_, line)| line.starts_with("agreed on"));

@@ -1,7 +1,6 @@
 //! `Configuration`: the voting members of one epoch, and the rule for which sets of them form a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use crate::protocol::placement::ProcessId;
 
@@ -55,7 +54,7 @@ pub enum ExitStatus {
 pub type ExitStatuses = BTreeMap<ProcessId, ExitStatus>;
 
 /// The list of voting members. It is in force for one epoch, which lasts until the members agree on the next list.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Configuration {
     /// The id of this configuration.
     pub id: ConfigurationId,
@@ -67,18 +66,6 @@ pub struct Configuration {
     /// A node that is too faulty to be a member, but votes while the number of members is even. It is not a replica
     /// of any key, and neither gives nor needs grants.
     pub tie_breaker: Option<VotingMember>,
-}
-
-// This text is part of a log line, which the simulator parses. It names the fields as the Thrift struct does.
-impl fmt::Debug for Configuration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Configuration")
-            .field("stamp", &self.id)
-            .field("seats", &self.members)
-            .field("absent", &self.absent)
-            .field("tie_breaker", &self.tie_breaker)
-            .finish()
-    }
 }
 
 impl VotingMember {
