@@ -192,8 +192,9 @@ mod tests {
         let unknown = "the primary and all owners of the key could not be reached in time; the write may \
                        have taken effect";
         assert_eq!(kind_of(unknown), RefusalKind::OutcomeUnknown);
-        let undone = "the owners of the key could not be reached in time; the write was undone";
-        assert_eq!(kind_of(undone), RefusalKind::Unavailable);
+        let rolled_back =
+            "the owners of the key could not be reached in time; the write was undone";
+        assert_eq!(kind_of(rolled_back), RefusalKind::Unavailable);
         let full = "the disk of /data is full: writes are refused until there is room (3 MiB more)";
         assert_eq!(kind_of(full), RefusalKind::OutOfSpace);
         assert_eq!(

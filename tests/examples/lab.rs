@@ -106,8 +106,8 @@ fn a_crash_of_a_node_breaks_a_store_with_one_replica_and_not_one_with_two() {
 fn a_power_cut_loses_what_was_acknowledged_and_not_synced_and_nothing_else() {
     long_test!();
     let lab = lab();
-    let disk = "truncate -s 16M file && mkfs.ext4 -q file && mkdir folder && \
-        mount -o loop file folder && umount folder";
+    let disk = "truncate -s 16M file && mkfs.ext4 -q file && mkdir directory && \
+        mount -o loop file directory && umount directory";
     if lab.has_or_skips("a file system in a file", disk) {
         run_page(&lab, include_str!("../../examples/lab/2-power.md"));
     }

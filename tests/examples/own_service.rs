@@ -7,34 +7,35 @@ use crate::common::{NodeProcess, SOON, ended, eventually};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// The command of the guide that copies the crate, with this folder in the place of `../visits`.
-fn copy_command(folder: &Path) -> String {
+/// The command of the guide that copies the crate, with this directory in the place of `../visits`.
+fn copy_command(directory: &Path) -> String {
     let page = include_str!("../../src/guide/rust.md").lines();
     let mut lines = page.filter(|line| line.starts_with("cp -r examples/service ../visits"));
     lines
         .next()
         .unwrap()
-        .replace("../visits", folder.to_str().unwrap())
+        .replace("../visits", directory.to_str().unwrap())
 }
 
 #[test]
 fn the_service_builds_elsewhere_without_warnings_and_its_nodes_share_the_pages() {
     long_test!();
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path().join("visits");
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path().join("visits");
     let mut copy = Command::new("sh");
-    copy.args(["-ec", &copy_command(&folder)]).current_dir(ROOT);
+    copy.args(["-ec", &copy_command(&directory)])
+        .current_dir(ROOT);
     assert!(copy.status().unwrap().success());
     // The versions that this crate is tested with.
     std::fs::copy(
         Path::new(ROOT).join("Cargo.lock"),
-        folder.join("Cargo.lock"),
+        directory.join("Cargo.lock"),
     )
     .unwrap();
     // Kept from one run to the next.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("service");
     let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--offline"]).current_dir(&folder);
+    build.args(["build", "--offline"]).current_dir(&directory);
     build.env("CARGO_TARGET_DIR", &target);
     // All is built once and not debugged.
     build.envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "0")]);

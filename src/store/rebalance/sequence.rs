@@ -80,7 +80,7 @@ impl WriteSequence {
     pub fn commit(&self, number: i64) {
         let mut numbers = self.numbers.lock();
         let was_pending = numbers.pending.remove(&number);
-        debug_assert!(was_pending, "a write must be finished only once");
+        debug_assert!(was_pending, "a write must be committed only once");
         if numbers.waiting > 0 {
             self.committed.notify_all();
         }

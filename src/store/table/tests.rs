@@ -159,7 +159,7 @@ fn a_replicated_write_is_pending_until_it_is_committed() {
         Applied::Kept
     );
     assert!(!table.apply(key, entry(3, "three")), "it is there already");
-    assert!(is_committed(), "and known to be finished now");
+    assert!(is_committed(), "and known to be committed now");
 }
 
 #[test]

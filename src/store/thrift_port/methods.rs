@@ -253,16 +253,16 @@ impl StoreSyncHandler for StoreHandler {
     fn handle_replicate(
         &self,
         primary: wire::NodeId,
-        copies: Vec<wire::Copy>,
+        writes: Vec<wire::Copy>,
         placement_id: i64,
-        finished: i64,
+        committed_before: i64,
     ) -> thrift::Result<wire::ReplicateResult> {
         self.throttle.record_call();
         let primary = ProcessId::try_from(primary)?;
         let placement_id = placement_id as u64;
         Ok(self
             .receiver
-            .apply_replicated(&primary, copies, placement_id, finished))
+            .apply_replicated(&primary, writes, placement_id, committed_before))
     }
 
     fn handle_wait_until_finished(&self, generation: i64, sequence: i64) -> thrift::Result<bool> {
