@@ -59,8 +59,8 @@ pub(crate) const PAGE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 10_000);
 /// one confirmation is valid.
 pub(crate) const QUORUM_TIMEOUTS: Timeouts = Timeouts::of_millis(400, 400);
 
-/// The timeouts for calls that a primary answers only after calling the other replicas. The reply timeout must
-/// therefore be longer than that of [`PEER_TIMEOUTS`].
+/// The timeouts for calls that a primary answers only after calling the other replicas. The caller must
+/// therefore wait longer for a reply than the primary does with [`PEER_TIMEOUTS`].
 pub(crate) const PRIMARY_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 3_000);
 
 /// The longest time for which a node keeps a long poll waiting. A watcher notices a node that hangs only when

@@ -334,8 +334,8 @@ impl Restart {
         found
     }
 
-    /// Discards each recovered entry whose key the running cluster did not send to this node, and removes the entry
-    /// from the disk. `wanted` is the state that is about to be saved.
+    /// Removes from memory and disk the recovered entries that the running cluster did not send, except for
+    /// entries that are still moving to other nodes. `wanted` is the state that is about to be saved.
     fn remove_unconfirmed(&self, wanted: &Saved) {
         let Some(recovered) = self.storage.recovered.swap(None) else {
             return;

@@ -139,8 +139,8 @@ fn interfaces() -> String {
         .to_string()
 }
 
-/// Runs a shell script in `directory`, with a store of two nodes: `$address` and `$port` are those of
-/// one. It prints `done` at the end.
+/// Runs a shell script in `directory` against a store of two nodes. `$address` and `$port` name one of the nodes.
+/// The script must print `done` at the end.
 fn check(script: &str, directory: &Path) {
     let first = NodeProcess::start_bootstrap("storeserver");
     let node = NodeProcess::start("storeserver", &["-h", first.at()]);

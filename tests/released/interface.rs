@@ -2,9 +2,6 @@
 //!
 //! `interface.txt` lists them as the functions here read them from each release's `--help`, schemas and
 //! `thrift/`. No line is ever removed. Other tests compare the commands with their help and schemas.
-//!
-//! When you make a release, replace `tests/data/released/interface.txt` with `target/tmp/interface.txt`, which a
-//! test here writes.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -16,8 +16,8 @@ use crate::protocol::wire::refused;
 use crate::rpc::pool::Pool;
 use crate::sys::{Instant, Mutex};
 
-/// A leaving node that has not replied for this long has exited or is hanging. Either way it has stopped
-/// serving.
+/// A leaving node that has not replied for this long is assumed to have exited or to hang. If only this node's
+/// calls fail, the assumption is wrong and has the effects of a partition (see `guide::consistency`).
 const LEAVER_SILENCE: Duration = Duration::from_secs(3);
 
 /// The connection pools, one for each kind of call. Shared between threads.

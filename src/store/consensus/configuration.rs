@@ -32,8 +32,8 @@ pub struct ConfigurationId {
     pub era: u64,
     /// The number of decisions since consensus started.
     pub epoch: u64,
-    /// The voter that started the era. It distinguishes clusters that were started separately but have the
-    /// same cluster id.
+    /// The voter that started the era. Two clusters that were started separately can have the same cluster id
+    /// and era, but never the same founder.
     pub founder: Voter,
 }
 

@@ -32,8 +32,8 @@ impl<V: Clone> PaxosState<V> {
         self.promised = Ballot { round, voter };
     }
 
-    /// Accepts the value that `other` has accepted, unless this member has promised a higher ballot. Then
-    /// promises the ballot that `other` has promised, if it is higher.
+    /// Copies the value that `other` has accepted, unless this member has promised a higher ballot. In either
+    /// case, keeps the higher of the two members' promises.
     pub fn follow(&mut self, other: &PaxosState<V>) {
         // Accept first. Once this member has copied the other's newer promise, it would have to reject the
         // value.

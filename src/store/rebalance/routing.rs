@@ -386,7 +386,7 @@ impl Routing {
 
     /// Returns true if a previous primary of `key` may still have a write of the key in progress.
     ///
-    /// A new primary waits for all writes in progress at the previous primary, and not only for those of `key`. One
+    /// A new primary waits for all writes in progress at the previous primary, whichever keys they affect. One
     /// write that waits for a stalled disk therefore delays the writes of every key that moves away from that node.
     pub fn has_other_writer(&self, key: Key<'_>) -> bool {
         let (_, older_placements) = self

@@ -316,8 +316,7 @@ impl Rebalance {
     /// Returns true if the peer may have used a placement that is not on this node's list.
     fn may_have_unknown_placement(&self, node: &ProcessId) -> bool {
         let Some(status) = self.statuses.get(node) else {
-            // The peer has not reported its list. If it is a member of the oldest placement, assume that it
-            // has used a placement that this node does not know.
+            // The peer has not reported its placements, so assume the worst of any member of the oldest placement.
             return self.placements[0].contains(node);
         };
         // Skip the peer's placements up to the first one that this node also knows. The skipped placements

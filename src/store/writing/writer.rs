@@ -178,10 +178,9 @@ impl Writer {
         }
     }
 
-    /// Starts a write that has passed [`check_writes`](Writer::check_writes). Blocks for one call at most.
+    /// Starts a write that has passed [`check_writes`](Writer::check_writes). May block for one call to the primary.
     ///
-    /// The callback receives the result by the write's deadline. If a call to the primary is in progress at
-    /// the deadline, the callback runs when that call ends.
+    /// The write's callback runs at the latest when the deadline has passed and the last attempt has ended.
     pub fn start_write(self: &Arc<Self>, write: OpenWrite) {
         self.send(vec![write], SendMode::MayBlock);
     }

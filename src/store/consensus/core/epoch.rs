@@ -40,8 +40,9 @@ impl Core {
             self.lease_until = 0;
             // If this node has missed an epoch, it may have been added and removed without knowing it.
             let has_skipped = !before.is_dormant() && next.id.epoch != before.id.epoch + 1;
-            // The cluster has continued without this node, so its keys may be stale, and the others regard
-            // its `ProcessId` as gone. With a new generation it joins as a new replica and catches up.
+            // If this node was a member, may have been one, or has served without consensus, then the cluster
+            // has continued without it. Its keys may be stale, and the others regard its `ProcessId` as gone.
+            // With a new generation it joins as a new replica and catches up.
             if before.contains(me) || has_skipped || !self.served_placement.is_empty() {
                 me.generation = self.view.generation.max(me.generation.saturating_add(1));
             }
