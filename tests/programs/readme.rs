@@ -103,14 +103,19 @@ fn the_commands_that_spread_work_print_what_the_guide_shows() {
 }
 
 #[test]
-fn the_restore_drill_prints_what_the_guide_shows_also_when_it_is_pasted() {
+fn the_restore_drills_print_what_the_guide_shows_also_when_they_are_pasted() {
     long_test!();
+    let dump = "# storedump: begin\na\tapple\nb\tbanana\n# storedump: end of 2 pairs\n";
     let installed = |command: &str| {
+        // The reader has a dump before the first command.
+        if command.starts_with("unset") {
+            return Some(format!("printf '{dump}' >pairs.tsv; {command}"));
+        }
         let is_ours = command.starts_with("store");
         let directory = if is_ours { "target/debug/" } else { "" };
         typed(&format!("{directory}{command}"))
     };
-    run_page("src/guide/backup.md", 11, installed);
+    run_page("src/guide/backup.md", 20, installed);
 }
 
 #[test]
