@@ -1,10 +1,10 @@
-//! `Collector`: lets a thread wait for results that callbacks deliver on other threads.
+//! `Collector`: gathers results that callbacks deliver on other threads.
 //!
 //! A channel would do the same, but it allocates a large block for each use, and wakes its receiver for each result.
 
 use std::sync::Arc;
 
-use crate::sys::{Condvar, Mutex};
+use crate::sys::{Condvar, Mutex, MutexGuard};
 
 /// Gathers one result from each of its slots.
 pub(crate) struct Collector<T>(Arc<Shared<T>>);
@@ -26,13 +26,20 @@ struct State<T> {
     results: Vec<Option<T>>,
     /// The number of slots that still exist.
     open: usize,
+    on_complete: Option<OnComplete<T>>,
 }
+
+type OnComplete<T> = Box<dyn FnOnce(Vec<Option<T>>) + Send>;
 
 impl<T> Collector<T> {
     pub fn with_capacity(capacity: usize) -> Collector<T> {
         let results = Vec::with_capacity(capacity);
         Collector(Arc::new(Shared {
-            state: Mutex::new(State { results, open: 0 }),
+            state: Mutex::new(State {
+                results,
+                open: 0,
+                on_complete: None,
+            }),
             completed: Condvar::new(),
         }))
     }
@@ -56,6 +63,30 @@ impl<T> Collector<T> {
             .wait_while(&mut state, |state| state.open > 0);
         std::mem::take(&mut state.results)
     }
+
+    /// Works like [`wait`](Collector::wait), but passes the results to `on_complete` instead of blocking. It runs on
+    /// the thread that ends the last slot, or at once if no slot is left.
+    pub fn then(self, on_complete: impl FnOnce(Vec<Option<T>>) + Send + 'static) {
+        let mut state = self.0.state.lock();
+        state.on_complete = Some(Box::new(on_complete));
+        self.0.finish_if_complete(state);
+    }
+}
+
+impl<T> Shared<T> {
+    fn finish_if_complete(&self, mut state: MutexGuard<'_, State<T>>) {
+        if state.open > 0 {
+            return;
+        }
+        if let Some(on_complete) = state.on_complete.take() {
+            let results = std::mem::take(&mut state.results);
+            drop(state);
+            return on_complete(results);
+        }
+        // The waiting thread often runs as soon as it is woken, and would otherwise block on the lock again.
+        drop(state);
+        self.completed.notify_one();
+    }
 }
 
 impl<T> Slot<T> {
@@ -69,12 +100,7 @@ impl<T> Drop for Slot<T> {
         let mut state = self.shared.state.lock();
         state.results[self.index] = self.result.take();
         state.open -= 1;
-        let is_last = state.open == 0;
-        // The waiting thread often runs as soon as it is woken, and would otherwise block on the lock again.
-        drop(state);
-        if is_last {
-            self.shared.completed.notify_one();
-        }
+        self.shared.finish_if_complete(state);
     }
 }
 

@@ -3,22 +3,13 @@
 use super::placement::ProcessId;
 use super::request::{SentTo, WriteReply, WriteRequest};
 use crate::base::location::Location;
-use crate::rpc::batcher::{Batcher, Item, OnReply};
+use crate::rpc::batcher::{Batcher, Item, OnReply, SendMode};
 
 /// The maximum size of the writes in one call, in bytes, unless a single write is larger.
 const MAX_BATCH: usize = 256 * 1024;
 
 /// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 64;
-
-/// Says whether the thread that starts a write may make the call to the primary itself.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum SendMode {
-    /// The thread may make one call and block until it ends, which avoids waking another thread.
-    MayBlock,
-    /// Background threads make all calls.
-    Background,
-}
 
 /// One attempt of a write, and the callback that receives its reply.
 pub(crate) type Attempt = (WriteRequest, OnReply<WriteReply>);
@@ -72,10 +63,7 @@ impl WriteQueue {
     pub fn start(&self, writes: Vec<Attempt>, mode: SendMode) {
         let write = |(write, on_reply)| (primary_of(&write).location.clone(), write, on_reply);
         let writes = writes.into_iter().map(write).collect();
-        match mode {
-            SendMode::MayBlock => self.calls.submit(writes),
-            SendMode::Background => self.calls.post(writes),
-        }
+        self.calls.start(writes, mode);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Runs operations on the store. The operations of one key take effect in order, and different keys proceed
-//! together.
+//! `Batch`: runs operations on the store. The operations of one key take effect in order, and different keys proceed
+//! together. A batch never waits. It returns what it [needs](Need), and continues when it has the answer.
 //!
 //! A batch runs in rounds. In each round every key takes one step, and all steps share one read and one write
 //! of the store. A step is one of these:
@@ -14,19 +14,25 @@
 //! in between, the increment would create a counter that never expires. Such operations are *joined*. They are
 //! applied to the entry at one instant and share one write, like a transaction.
 
-use std::collections::BTreeMap;
+use std::mem;
 use std::time::Duration;
 
-use super::operation::{ExpireIf, Expiry, Operation, Set, SetIf, SetReply, State, flag};
+use smallvec::SmallVec;
+
+use super::operation::{Expiry, Operation, Set, SetIf, SetReply, State};
 use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
 use super::syntax::KeyOperation;
+use super::writes::{Acknowledgement, client_write, direct_write};
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::lifetime::Lifetime;
+use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Executed, Terms};
 use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
 use crate::store::store::Store;
 use crate::store::{Entry, Value};
-use crate::sys::{Instant, random_bits, thread};
+use crate::sys::{Instant, random_bits};
+
+/// About the most bytes that an event loop handles for one connection before it turns to the next.
+pub(super) const TURN_BYTES: usize = 128 * 1024;
 
 /// The most keys that are read at once. The memory limit is checked between two reads.
 const KEYS_PER_READ: usize = 128;
@@ -44,126 +50,33 @@ const NOT_EXECUTED: Reply = Reply::error(
     "TRYAGAIN the command was not executed, because an earlier command for its key has failed",
 );
 
-/// How the result of a direct write becomes the reply.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Acknowledgement {
-    Set(SetReply),
-    Existed,
-    Number,
+/// The kind of thread that runs a connection's commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Thread {
+    /// Other connections wait for this thread, so it must neither block nor compute for long.
+    EventLoop,
+    Worker,
 }
 
-impl Acknowledgement {
-    pub fn reply(self, result: Result<Executed, StoreError>) -> Reply {
-        let reply = result.and_then(|executed| match self {
-            Acknowledgement::Set(form) => Ok(form.of(!executed.outcome.is_unmet, None)),
-            Acknowledgement::Existed => Ok(flag(executed.outcome.existed)),
-            Acknowledgement::Number => executed.sum().map(Reply::Integer),
-        });
-        reply.unwrap_or_else(Reply::from)
-    }
+/// What a connection needs before it can continue.
+pub(super) enum Need {
+    /// The entries of these keys, by this deadline.
+    Read(Vec<KeyBytes>, Instant),
+    Write(Vec<ClientWrite>),
+    Pause(Duration),
+    Worker,
 }
 
-/// Returns the write of the store that performs an operation without a read, if there is one.
-pub(super) fn direct_write(
-    store: &Store,
-    key: &[u8],
-    operation: &Operation<'_>,
-) -> Option<(ClientWrite, Acknowledgement)> {
-    let is_over = |expiry: Expiry| match expiry {
-        Expiry::Keep | Expiry::Never => false,
-        Expiry::At(date) => date <= store.date(),
-        Expiry::After(millis) => millis <= 0,
-    };
-    match *operation {
-        Operation::Delete => Some((
-            client_write(store, key, None, Terms::write(None), Expiry::Never),
-            Acknowledgement::Existed,
-        )),
-        Operation::Increment(amount) => Some((
-            client_write(
-                store,
-                key,
-                None,
-                Terms::increment(amount, None),
-                Expiry::Keep,
-            ),
-            Acknowledgement::Number,
-        )),
-        Operation::Expire(expiry, only) if only == ExpireIf::default() && !is_over(expiry) => {
-            let touch = client_write(store, key, None, Terms::touch(None, None), expiry);
-            Some((touch, Acknowledgement::Existed))
-        }
-        Operation::Set(set) if set.reply != SetReply::OldValue && !is_over(set.expiry) => {
-            let if_version = match set.condition {
-                _ if set.value.len() > store.max_value() => return None,
-                SetIf::Always => None,
-                SetIf::Absent => Some(0),
-                SetIf::Present | SetIf::Equal(_) | SetIf::NotEqual(_) => return None,
-            };
-            let terms = match set.expiry {
-                Expiry::Keep => Terms::keep_ttl(if_version),
-                _ => Terms::write(if_version),
-            };
-            let write = client_write(store, key, Some(set.value), terms, set.expiry);
-            Some((write, Acknowledgement::Set(set.reply)))
-        }
-        _ => None,
-    }
-}
-
-fn client_write(
-    store: &Store,
-    key: &[u8],
-    value: Option<&[u8]>,
-    terms: Terms,
-    expiry: Expiry,
-) -> ClientWrite {
-    let lifetime = match expiry {
-        Expiry::Keep | Expiry::Never => None,
-        Expiry::At(date) => store.lifetime_until(date),
-        Expiry::After(millis) => Lifetime::of_ttl(Duration::from_millis(millis as u64)),
-    };
-    ClientWrite {
-        key: key.to_vec(),
-        value: value.map(|value| Value::of(key, value)),
-        terms: Terms { lifetime, ..terms },
-    }
-}
-
-/// Runs the operations, and returns their replies in the same order.
-pub(super) fn run(store: &Store, operations: &[KeyOperation<'_>]) -> Vec<Reply> {
-    let mut by_key: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
-    for (index, (key, _)) in operations.iter().enumerate() {
-        by_key.entry(key).or_default().push(index);
-    }
-    let lane = |(key, indexes): (_, _)| Lane {
-        key,
-        indexes,
-        done: 0,
-        may_merge: true,
-        conflicts: None,
-    };
-    let mut lanes: Vec<Lane<'_>> = by_key.into_iter().map(lane).collect();
-    let mut batch = Batch {
-        store,
-        operations,
-        replies: vec![NOT_EXECUTED; operations.len()],
-        reply_bytes: 0,
-        working_bytes: 0,
-    };
-    while !lanes.is_empty() {
-        batch.run_round(&mut lanes);
-        lanes.retain(|lane| !lane.waiting().is_empty());
-        pause_after_conflicts(&lanes);
-    }
-    batch.replies
+/// What the store has returned for a [`Need`].
+pub(super) enum Answer {
+    Read(Result<Vec<Option<Entry>>, StoreError>),
+    Written(Vec<Result<Executed, StoreError>>),
 }
 
 /// The operations of one key.
-struct Lane<'a> {
-    key: &'a [u8],
+struct Lane {
     /// The positions of the operations in the batch.
-    indexes: Vec<usize>,
+    indexes: SmallVec<[usize; 2]>,
     /// How many of them have their reply.
     done: usize,
     /// False once a write for several operations has been refused, because some of them may still succeed.
@@ -172,7 +85,7 @@ struct Lane<'a> {
     conflicts: Option<(Instant, u32)>,
 }
 
-impl Lane<'_> {
+impl Lane {
     fn waiting(&self) -> &[usize] {
         &self.indexes[self.done..]
     }
@@ -186,9 +99,24 @@ enum Step {
     Conditional(Vec<Reply>),
 }
 
-struct Batch<'a> {
-    store: &'a Store,
-    operations: &'a [KeyOperation<'a>],
+/// A round in progress. Each lane is either in `writing` or in `reading`.
+#[derive(Default)]
+struct Round {
+    writing: Vec<(Lane, Step)>,
+    /// The writes of the lanes in `writing`, until they are handed to the store.
+    writes: Vec<ClientWrite>,
+    reading: Vec<Lane>,
+    /// The entries that have been read for the first lanes in `reading`.
+    entries: Vec<Result<Option<Entry>, Reply>>,
+}
+
+pub(super) struct Batch {
+    operations: Vec<KeyOperation>,
+    /// The lanes that wait for the next round.
+    lanes: Vec<Lane>,
+    round: Round,
+    /// The pause before the next round.
+    pause: Option<Duration>,
     replies: Vec<Reply>,
     /// The size of the values that the replies of earlier rounds keep in memory.
     reply_bytes: usize,
@@ -196,50 +124,176 @@ struct Batch<'a> {
     working_bytes: usize,
 }
 
-impl Batch<'_> {
-    fn run_round(&mut self, lanes: &mut [Lane<'_>]) {
-        self.working_bytes = self.reply_bytes;
-        let (mut steps, mut writes, mut reading) = (Vec::new(), Vec::new(), Vec::new());
-        for lane in lanes {
-            match self.plan_direct_write(lane) {
-                Some((write, step)) => {
-                    writes.push(write);
-                    steps.push((lane, step));
-                }
-                None => reading.push(lane),
+impl Batch {
+    pub fn new(operations: Vec<KeyOperation>) -> Batch {
+        let key_of = |index: &usize| &operations[*index].0[..];
+        let mut by_key: SmallVec<[usize; 16]> = (0..operations.len()).collect();
+        by_key.sort_by_key(key_of);
+        let mut lanes = Vec::with_capacity(operations.len());
+        for indexes in by_key.chunk_by(|one, next| key_of(one) == key_of(next)) {
+            lanes.push(Lane {
+                indexes: SmallVec::from_slice(indexes),
+                done: 0,
+                may_merge: true,
+                conflicts: None,
+            });
+        }
+        Batch {
+            replies: vec![NOT_EXECUTED; operations.len()],
+            operations,
+            lanes,
+            round: Round::default(),
+            pause: None,
+            reply_bytes: 0,
+            working_bytes: 0,
+        }
+    }
+
+    /// Continues until the batch needs something. Returns None once every operation has its reply.
+    pub fn advance(&mut self, store: &Store, thread: Thread) -> Option<Need> {
+        if let Some(pause) = self.pause.take() {
+            return Some(Need::Pause(pause));
+        }
+        while !self.lanes.is_empty() || !self.round.reading.is_empty() {
+            if !self.lanes.is_empty() {
+                self.begin_round(store);
+            }
+            if let Some(keys) = self.keys_to_read() {
+                return Some(Need::Read(keys, Instant::now() + OPERATION_TIMEOUT));
+            }
+            if thread == Thread::EventLoop && self.cost_of_applying() > TURN_BYTES {
+                return Some(Need::Worker);
+            }
+            self.apply_to_entries(store);
+            if !self.round.writes.is_empty() {
+                return Some(Need::Write(mem::take(&mut self.round.writes)));
             }
         }
-        let entries = self.read(&reading);
-        let now = self.store.date();
-        for (lane, entry) in reading.into_iter().zip(entries) {
-            match entry {
-                Ok(entry) => {
-                    if let Some((write, replies)) = self.apply(lane, entry, now) {
-                        writes.push(write);
-                        steps.push((lane, Step::Conditional(replies)));
+        None
+    }
+
+    /// Takes the answer to the last need.
+    pub fn accept(&mut self, answer: Answer) {
+        match answer {
+            Answer::Read(Ok(entries)) => {
+                self.working_bytes += entries
+                    .iter()
+                    .flatten()
+                    .map(Entry::value_len)
+                    .sum::<usize>();
+                self.round.entries.extend(entries.into_iter().map(Ok));
+            }
+            // The other keys are not tried, because each attempt could take until its timeout.
+            Answer::Read(Err(error)) => self.fail_reads(error.into()),
+            Answer::Written(results) => {
+                for ((mut lane, step), result) in
+                    mem::take(&mut self.round.writing).into_iter().zip(results)
+                {
+                    self.finish(&mut lane, step, result);
+                    self.keep_unfinished(lane);
+                }
+                self.pause = pause_after_conflicts(&self.lanes);
+            }
+        }
+    }
+
+    /// Returns the replies in the order of the operations.
+    pub fn into_replies(self) -> Vec<Reply> {
+        self.replies
+    }
+
+    fn key(&self, lane: &Lane) -> &[u8] {
+        &self.operations[lane.indexes[0]].0
+    }
+
+    fn begin_round(&mut self, store: &Store) {
+        self.working_bytes = self.reply_bytes;
+        self.round.writing.reserve_exact(self.lanes.len());
+        self.round.writes.reserve_exact(self.lanes.len());
+        for lane in mem::take(&mut self.lanes) {
+            match self.plan_direct_write(store, &lane) {
+                Some((write, step)) => {
+                    self.round.writes.push(write);
+                    self.round.writing.push((lane, step));
+                }
+                None => self.round.reading.push(lane),
+            }
+        }
+        if self.reply_bytes > MAX_WORKING_BYTES {
+            self.fail_reads(TOO_MUCH_DATA);
+        }
+    }
+
+    /// Returns the next keys to read, unless the round has read all that it has room for.
+    fn keys_to_read(&self) -> Option<Vec<KeyBytes>> {
+        let unread = &self.round.reading[self.round.entries.len()..];
+        if unread.is_empty() || self.working_bytes - self.reply_bytes > BYTES_PER_ROUND {
+            return None;
+        }
+        let next = unread.iter().take(KEYS_PER_READ);
+        Some(
+            next.map(|lane| KeyBytes::from_slice(self.key(lane)))
+                .collect(),
+        )
+    }
+
+    fn fail_reads(&mut self, error: Reply) {
+        self.round
+            .entries
+            .resize(self.round.reading.len(), Err(error));
+    }
+
+    /// Returns about the most bytes that [`apply_to_entries`](Batch::apply_to_entries) will handle.
+    fn cost_of_applying(&self) -> usize {
+        let mut cost: usize = 0;
+        for (lane, entry) in self.round.reading.iter().zip(&self.round.entries) {
+            let mut length = entry.iter().flatten().map(Entry::value_len).sum();
+            for index in lane.waiting() {
+                cost = cost.saturating_add(self.operations[*index].1.cost(&mut length));
+            }
+        }
+        cost
+    }
+
+    /// Lets the lanes whose entries have been read take their steps.
+    fn apply_to_entries(&mut self, store: &Store) {
+        let mut entries = mem::take(&mut self.round.entries).into_iter();
+        let now = store.date();
+        for mut lane in mem::take(&mut self.round.reading) {
+            match entries.next() {
+                Some(Ok(entry)) => {
+                    if let Some((write, replies)) = self.apply(store, &mut lane, entry, now) {
+                        self.round.writes.push(write);
+                        self.round.writing.push((lane, Step::Conditional(replies)));
+                        continue;
                     }
                 }
-                Err(error) => self.abandon(lane, error),
+                Some(Err(error)) => self.abandon(&mut lane, error),
+                None => (),
             }
+            self.keep_unfinished(lane);
         }
-        for ((lane, step), result) in steps.into_iter().zip(self.store.write_all(writes)) {
-            self.finish(lane, step, result);
+    }
+
+    fn keep_unfinished(&mut self, lane: Lane) {
+        if !lane.waiting().is_empty() {
+            self.lanes.push(lane);
         }
     }
 
     /// Returns the direct write for the lane's next operations, if there is one.
-    fn plan_direct_write(&self, lane: &Lane<'_>) -> Option<(ClientWrite, Step)> {
+    fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(ClientWrite, Step)> {
         let mut waiting = lane
             .waiting()
             .iter()
             .map(|index| &self.operations[*index].1);
         let (mut merged, mut count) = (waiting.next()?, 1);
-        let mut sum: Operation<'_>;
+        let mut sum: Operation;
         for next in waiting {
             match (merged, next) {
                 _ if !lane.may_merge => break,
                 (Operation::Set(earlier), Operation::Set(later))
-                    if self.is_plain(earlier) && self.is_plain(later) =>
+                    if is_plain(store, earlier) && is_plain(store, later) =>
                 {
                     merged = next;
                 }
@@ -257,13 +311,13 @@ impl Batch<'_> {
         if self.joined_count(lane, count - 1) > 1 {
             return None;
         }
-        let (write, acknowledgement) = direct_write(self.store, lane.key, merged)?;
+        let (write, acknowledgement) = direct_write(store, self.key(lane), merged)?;
         Some((write, Step::Direct(count, acknowledgement)))
     }
 
     /// Returns how many of the lane's waiting operations must take effect at one instant, counted from the
     /// operation at `first`. If that operation sets an expiry, they include all that would inherit the expiry.
-    fn joined_count(&self, lane: &Lane<'_>, first: usize) -> usize {
+    fn joined_count(&self, lane: &Lane, first: usize) -> usize {
         let operation = |index: &usize| &self.operations[*index].1;
         let waiting = &lane.waiting()[first..];
         if !lane.may_merge || !operation(&waiting[0]).sets_expiry() {
@@ -281,47 +335,12 @@ impl Batch<'_> {
         1
     }
 
-    /// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
-    fn is_plain(&self, set: &Set<'_>) -> bool {
-        set.condition == SetIf::Always
-            && set.reply == SetReply::OkOrNil
-            && set.expiry != Expiry::Keep
-            && set.value.len() <= self.store.max_value()
-    }
-
-    /// Reads the entries of the first lanes' keys, as many as a round has room for.
-    fn read(&mut self, lanes: &[&mut Lane<'_>]) -> Vec<Result<Option<Entry>, Reply>> {
-        let mut entries = Vec::with_capacity(lanes.len());
-        for some in lanes.chunks(KEYS_PER_READ) {
-            if self.working_bytes - self.reply_bytes > BYTES_PER_ROUND {
-                break;
-            }
-            let keys: Vec<&[u8]> = some.iter().map(|lane| lane.key).collect();
-            let read = match self.reply_bytes {
-                ..=MAX_WORKING_BYTES => self.store.read_some(&keys).map_err(Reply::from),
-                _ => Err(TOO_MUCH_DATA),
-            };
-            match read {
-                Ok(read) => {
-                    self.working_bytes +=
-                        read.iter().flatten().map(Entry::value_len).sum::<usize>();
-                    entries.extend(read.into_iter().map(Ok));
-                }
-                // The other keys are not tried, because each attempt could take until its timeout.
-                Err(error) => {
-                    entries.resize(lanes.len(), Err(error));
-                    break;
-                }
-            }
-        }
-        entries
-    }
-
     /// Applies the lane's operations to `entry` until one changes it, and then the operations that are joined to
     /// that one. Returns the write for the change, and the replies that the operations get if the write succeeds.
     fn apply(
         &mut self,
-        lane: &mut Lane<'_>,
+        store: &Store,
+        lane: &mut Lane,
         entry: Option<Entry>,
         now: i64,
     ) -> Option<(ClientWrite, Vec<Reply>)> {
@@ -333,7 +352,7 @@ impl Batch<'_> {
             Some(entry) if is_watched || !entry.is_tombstone() => entry.version,
             _ => 0,
         };
-        let mut state = State::new(entry, now, self.store.max_value());
+        let mut state = State::new(entry, now, store.max_value());
         let done_before = lane.done;
         while let Some(index) = lane.waiting().first() {
             // A later write is left to the next round, in which it may not need a condition.
@@ -362,14 +381,15 @@ impl Batch<'_> {
             if is_watched && version == 0 {
                 terms.condition = Some(Condition::NoEntry);
             }
-            let value = state.value.as_deref();
-            let write = client_write(self.store, lane.key, value, terms, state.expiry);
+            let key = self.key(lane);
+            let value = state.value.map(|value| Value::of(key, &value));
+            let write = client_write(store, key, value, terms, state.expiry);
             return Some((write, replies));
         }
         None
     }
 
-    fn finish(&mut self, lane: &mut Lane<'_>, step: Step, result: Result<Executed, StoreError>) {
+    fn finish(&mut self, lane: &mut Lane, step: Step, result: Result<Executed, StoreError>) {
         match (step, result) {
             (Step::Direct(2.., _), Err(e)) if e.kind() == RefusalKind::Overflow => {
                 lane.may_merge = false;
@@ -408,7 +428,7 @@ impl Batch<'_> {
     }
 
     /// Answers the `count` operations that have become one write, of which the last has the reply `last`.
-    fn answer_merged(&mut self, lane: &mut Lane<'_>, count: usize, last: Reply) {
+    fn answer_merged(&mut self, lane: &mut Lane, count: usize, last: Reply) {
         let mut reply = last;
         for index in lane.waiting()[..count].iter().rev() {
             let previous = match (&reply, &self.operations[*index].1) {
@@ -418,30 +438,38 @@ impl Batch<'_> {
                 (Reply::Error(_), _) => reply.clone(),
                 _ => OK,
             };
-            self.replies[*index] = std::mem::replace(&mut reply, previous);
+            self.replies[*index] = mem::replace(&mut reply, previous);
         }
         lane.done += count;
     }
 
-    fn answer(&mut self, lane: &mut Lane<'_>, reply: Reply) {
+    fn answer(&mut self, lane: &mut Lane, reply: Reply) {
         self.reply_bytes += reply.stored_bytes();
         self.replies[lane.indexes[lane.done]] = reply;
         lane.done += 1;
         lane.conflicts = None;
     }
 
-    fn answer_all(&mut self, lane: &mut Lane<'_>, replies: Vec<Reply>) {
+    fn answer_all(&mut self, lane: &mut Lane, replies: Vec<Reply>) {
         for reply in replies {
             self.answer(lane, reply);
         }
     }
 
     /// Answers all remaining operations of a lane with an error.
-    fn abandon(&mut self, lane: &mut Lane<'_>, error: Reply) {
+    fn abandon(&mut self, lane: &mut Lane, error: Reply) {
         while !lane.waiting().is_empty() {
             self.answer(lane, error.clone());
         }
     }
+}
+
+/// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
+fn is_plain(store: &Store, set: &Set) -> bool {
+    set.condition == SetIf::Always
+        && set.reply == SetReply::OkOrNil
+        && set.expiry != Expiry::Keep
+        && set.value.len() <= store.max_value()
 }
 
 /// Returns true if a write has failed because of the cluster's state, and not because of what it wanted to write.
@@ -450,18 +478,17 @@ fn is_cluster_fault(error: &StoreError) -> bool {
 }
 
 /// Returns false if an operation can never be a direct write.
-fn may_write_directly(operation: &Operation<'_>) -> bool {
+fn may_write_directly(operation: &Operation) -> bool {
     matches!(
         operation,
         Operation::Set(_) | Operation::Delete | Operation::Increment(_) | Operation::Expire(..)
     )
 }
 
-/// Pauses for a random time if all lanes have lost against other writers, so that the writers drift apart.
-fn pause_after_conflicts(lanes: &[Lane<'_>]) {
-    let conflicts = |lane: &Lane<'_>| lane.conflicts.map_or(0, |(_, count)| count);
-    if let Some(count @ 1..) = lanes.iter().map(conflicts).min() {
-        let longest = FIRST_PAUSE * (1 << (count - 1).min(MAX_DOUBLINGS));
-        thread::sleep(longest * u32::from(random_bits() as u8) / 256);
-    }
+/// Returns a random pause if all lanes have lost against other writers, so that the writers drift apart.
+fn pause_after_conflicts(lanes: &[Lane]) -> Option<Duration> {
+    let conflicts = |lane: &Lane| lane.conflicts.map_or(0, |(_, count)| count);
+    let doublings = lanes.iter().map(conflicts).min()?.checked_sub(1)?;
+    let longest = FIRST_PAUSE * (1 << doublings.min(MAX_DOUBLINGS));
+    Some(longest * u32::from(random_bits() as u8) / 256)
 }

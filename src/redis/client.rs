@@ -1,6 +1,7 @@
 //! `Client`: the settings of one connection, and the commands that read and change them.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use super::password::Password;
@@ -30,8 +31,8 @@ pub(super) struct Service {
 }
 
 /// The settings of one connection.
-pub(super) struct Client<'a> {
-    pub service: &'a Service,
+pub(super) struct Client {
+    pub service: Arc<Service>,
     pub resp: Resp,
     pub is_authenticated: bool,
     id: i64,
@@ -41,10 +42,10 @@ pub(super) struct Client<'a> {
     library_version: String,
 }
 
-impl<'a> Client<'a> {
-    pub fn new(service: &'a Service, peer: SocketAddr) -> Client<'a> {
+impl Client {
+    pub fn new(service: &Arc<Service>, peer: SocketAddr) -> Client {
         Client {
-            service,
+            service: service.clone(),
             resp: Resp::Two,
             is_authenticated: service.password.is_none(),
             id: service.last_client_id.fetch_add(1, Relaxed) + 1,
@@ -80,7 +81,7 @@ impl<'a> Client<'a> {
     }
 }
 
-pub(super) fn hello(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let resp = match arguments.first().map(|version| parse_number(version)) {
         None => client.resp,
         Some(Some(2)) => Resp::Two,
@@ -132,7 +133,7 @@ pub(super) fn hello(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
     ]))
 }
 
-pub(super) fn auth(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match arguments {
         // Clients recognize this error by its text.
         [_] if client.service.password.is_none() => Err(Reply::error(
@@ -144,7 +145,7 @@ pub(super) fn auth(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
     }
 }
 
-pub(super) fn ping(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn ping(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match arguments {
         [] => Ok(Reply::Status("PONG")),
         [message] => Ok(Reply::Bytes(message.to_vec())),
@@ -152,7 +153,7 @@ pub(super) fn ping(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
     }
 }
 
-pub(super) fn select(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn select(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match integer(arguments[0])? {
         0 => Ok(OK),
         _ => Err(Reply::error(
@@ -161,7 +162,7 @@ pub(super) fn select(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
     }
 }
 
-pub(super) fn client(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let subcommand = quoted(arguments[0]).to_ascii_lowercase();
     match (subcommand.as_str(), &arguments[1..]) {
         ("id", []) => return Ok(Reply::Integer(client.id)),

@@ -8,6 +8,7 @@ use super::operation::{Operation, SetIf, SetReply};
 use super::reply::{Outcome, Reply, quoted};
 use super::syntax::{Call, EachKey, KeyOperation, Parsed, integer, is};
 use super::{info, keyspace};
+use crate::protocol::placement::KeyBytes;
 use crate::store::store::Store;
 
 /// One command.
@@ -23,10 +24,10 @@ pub(super) struct Command {
 /// How a command is run. The functions get the arguments after the command's name.
 #[derive(Clone, Copy)]
 pub(super) enum Handler {
-    Key(Access, for<'a, 'b> fn(&Call<'a, 'b>) -> Parsed<'a>),
+    Key(Access, fn(&Call<'_>) -> Parsed),
     Keys(EachKey),
     AllKeys(Access, fn(&Store, &[&[u8]]) -> Outcome),
-    Server(fn(&mut Client<'_>, &[&[u8]]) -> Outcome),
+    Server(fn(&mut Client, &[&[u8]]) -> Outcome),
     Control(Verb),
 }
 
@@ -78,8 +79,8 @@ static COMMANDS: &[Command] = &[
     command("psetex", 4, "key,milliseconds,value", Key(Write, |call| call.set_expiring(Millis))),
     command("getdel", 2, "key", Key(Write, |_| Ok(Operation::GetDelete))),
     command("getex", -2, GETEX, Key(Write, |call| call.get_expiring())),
-    command("delifeq", 3, "key,value", Key(Write, |call| Ok(Operation::DeleteIfEqual(call.rest[0])))),
-    command("append", 3, "key,value", Key(Write, |call| Ok(Operation::Append(call.rest[0])))),
+    command("delifeq", 3, "key,value", Key(Write, |call| Ok(Operation::DeleteIfEqual(call.rest[0].into())))),
+    command("append", 3, "key,value", Key(Write, |call| Ok(Operation::Append(call.rest[0].into())))),
     command("strlen", 2, "key", Key(Read, |_| Ok(Operation::Length))),
     command("getrange", 4, "key,start,end", Key(Read, |call| call.get_range())),
     command("substr", 4, "key,start,end", Key(Read, |call| call.get_range())),
@@ -206,6 +207,15 @@ impl Command {
         words == arity || (self.arity < 0 && words > arity)
     }
 
+    /// Returns true if the handler may block or compute for long, even for a short request.
+    pub fn is_slow(&self) -> bool {
+        match self.handler {
+            AllKeys(..) => true,
+            Server(_) => ["info", "config", "command"].contains(&self.name),
+            Key(..) | Keys(_) | Control(_) => false,
+        }
+    }
+
     /// Returns the keys among the arguments.
     pub fn keys<'a>(&self, arguments: &[&'a [u8]]) -> Vec<&'a [u8]> {
         match self.handler {
@@ -217,17 +227,23 @@ impl Command {
 
     /// Appends the operations of a command on keys to `operations`, and returns their number. `now` is the
     /// present date.
-    pub fn plan<'a>(
+    pub fn plan(
         &self,
-        arguments: &[&'a [u8]],
+        arguments: &[&[u8]],
         now: i64,
-        operations: &mut Vec<KeyOperation<'a>>,
+        operations: &mut Vec<KeyOperation>,
     ) -> Result<usize, Reply> {
         let (name, before) = (self.name, operations.len());
         match self.handler {
             Key(_, parse) => {
-                let rest = &arguments[1..];
-                operations.push((arguments[0], parse(&Call { name, rest, now })?));
+                let (key, rest) = (arguments[0], &arguments[1..]);
+                let operation = parse(&Call {
+                    name,
+                    key,
+                    rest,
+                    now,
+                })?;
+                operations.push((KeyBytes::from_slice(key), operation));
             }
             Keys(each) if !arguments.len().is_multiple_of(each.step()) => {
                 return Err(Reply::wrong_arity(name));
@@ -293,7 +309,7 @@ impl Command {
 }
 
 /// Runs `COMMAND`.
-fn describe(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+fn describe(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let subcommand = arguments.first().copied().unwrap_or(b"info");
     let names = arguments.get(1..).unwrap_or_default();
     let all = COMMANDS.iter();

@@ -1,237 +1,253 @@
-//! The loop that serves one connection: it reads requests, passes them to the session, and enforces the limits
-//! on size and time.
+//! `Connection`: moves bytes between a socket and its session, and enforces the limits on size and time.
 
-use std::io::{self, Read};
-use std::mem;
+use std::sync::Arc;
 
+use log::debug;
+
+use super::batch::{Need, TURN_BYTES, Thread};
 use super::client::{Client, Service};
-use super::output::Output;
-use super::reply::Reply;
-use super::request::{Parser, ProtocolError};
-use super::session::{Flow, Pipeline, Session, UNKNOWN};
-use crate::rpc::dispatch::Protocol;
+use super::input::Input;
+use super::output::BUFFER;
+use super::session::Session;
 use crate::rpc::limits::ServerLimits;
-use crate::rpc::server_state::{Closing, Connection};
+use crate::rpc::polled::PolledStream;
+use crate::rpc::server::LINGER;
+use crate::rpc::server_state::{Closing, Connection as Accepted};
 use crate::rpc::stats::CloseReason;
-use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 
-/// The size of the input buffer, unless a request or a pipeline needs more.
-const BUFFER: usize = 16 * 1024;
-
-/// The size to which the input buffer grows for a long pipeline.
-const PIPELINE_BUFFER: usize = 256 * 1024;
-
-/// The largest request of a client that has not authenticated, in bytes.
-const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
-
-/// The most bytes of requests that are received ahead while a client does not read its replies.
+/// The most bytes of requests that are received ahead while a client does not read its replies. Many clients send a
+/// whole pipeline before they read. If the server stopped reading at once, each side would wait for the other.
 const MAX_BACKLOG: usize = 64 * 1024 * 1024;
 
-/// Requests with up to this many words are handled without allocating a list of them.
-const FEW_WORDS: usize = 8;
+/// What a connection waits for after a turn.
+pub(super) enum Next {
+    /// An event of its socket, or this deadline.
+    Event(Instant),
+    /// Only the turns of the other connections.
+    Turn,
+    Need(Need),
+    Close,
+}
 
-/// The Redis protocol.
-pub(super) struct Redis(pub Service);
+/// What the client owes the server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Handshake,
+    Request,
+    RestOfRequest,
+    /// The client must read this many more bytes to get a new deadline.
+    Reading(usize),
+    /// The connection has failed. Closing it while bytes arrive would cause a reset, and the client would lose the
+    /// reply that explains the failure.
+    End,
+}
 
-impl Protocol for Redis {
-    fn serve(&self, connection: &Connection, mut stream: Stream) -> Result<(), Closing> {
-        let (server, limits) = (&*connection.server, &connection.server.limits);
-        let client = Client::new(&self.0, connection.peer);
-        let output = Output::new(server, stream.clone());
-        let mut session = Session::new(client, output, limits.max_message);
-        let (mut input, mut parser) = (Input::default(), Parser::default());
-        let mut patience = Patience::new(limits);
-        while !server.stopping.is_requested() {
-            if !session.output.backlog.is_empty() {
-                input.append(&mem::take(&mut session.output.backlog));
-            } else {
-                match input.read(&mut stream) {
-                    Ok(0) => break,
-                    Ok(_) => (),
-                    Err(e) if is_pause(&e) && session.output.is_deferred() => continue,
-                    Err(e) if is_pause(&e) => {
-                        patience.check()?;
-                        continue;
-                    }
-                    Err(e) => return Err(e.into()),
-                }
-            }
-            session.output.begin();
-            let handled = handle_requests(&mut session, &mut parser, input.unread(), limits);
-            let sent = session.output.finish();
-            let (length, flow) = handled?;
-            sent?;
-            if flow == Flow::Quit {
+pub(super) struct Connection {
+    pub accepted: Accepted,
+    pub stream: PolledStream,
+    pub session: Session,
+    input: Input,
+    /// True once no further bytes will be received.
+    has_all_input: bool,
+    /// When bytes last arrived.
+    received: Instant,
+    /// What the server is waiting for, and until when. None if the client has just delivered it.
+    awaited: Option<(Awaited, Instant)>,
+}
+
+impl Connection {
+    /// Prepares a connection that has just been accepted. Returns None if that fails. May read the TLS files.
+    pub fn open(accepted: Accepted, service: &Arc<Service>) -> Option<Connection> {
+        let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
+        let stream = PolledStream::new(&accepted);
+        let stream = stream
+            .map_err(|e| server.report_closing(peer, &e.into()))
+            .ok()?;
+        let awaited = if stream.is_handshaking() {
+            (Awaited::Handshake, now + server.limits.handshake_timeout)
+        } else {
+            first_request(&server.limits)
+        };
+        Some(Connection {
+            session: Session::new(Client::new(service, peer), server.limits.max_message),
+            accepted,
+            stream,
+            input: Input::default(),
+            has_all_input: false,
+            received: now,
+            awaited: Some(awaited),
+        })
+    }
+
+    /// Does a limited amount of work, and never blocks. `scratch` is a buffer for reading.
+    pub fn take_turn(&mut self, scratch: &mut [u8]) -> Next {
+        let next = match self.awaited {
+            Some((Awaited::Handshake, _)) => self.shake_hands(),
+            Some((Awaited::End, deadline)) => Ok(self.linger(scratch, deadline)),
+            _ => self.serve(scratch),
+        };
+        next.unwrap_or_else(|closing| {
+            self.fail(&closing);
+            Next::Turn
+        })
+    }
+
+    /// Meets a need on this thread. Blocks.
+    pub fn work(&mut self, need: Need) {
+        if !self.stream.is_handshaking() {
+            self.session.work(&mut self.input, need);
+        } else if let Err(e) = self.stream.decrypt() {
+            self.fail(&e.into());
+        }
+    }
+
+    /// Logs why the connection has failed, and begins to close it.
+    pub fn fail(&mut self, closing: &Closing) {
+        self.accepted
+            .server
+            .report_closing(self.accepted.peer, closing);
+        self.stream.end();
+        self.awaited = Some((Awaited::End, Instant::now() + LINGER));
+    }
+
+    fn shake_hands(&mut self) -> Result<Next, Closing> {
+        self.stream.flush()?;
+        if !self.stream.is_handshaking() {
+            self.awaited = Some(first_request(&self.accepted.server.limits));
+            return Ok(Next::Turn);
+        }
+        let event = self.wait_for(Awaited::Handshake)?;
+        Ok(match self.stream.receive_encrypted()? {
+            None => event,
+            Some(0) => Next::Close,
+            Some(_) => Next::Need(Need::Worker),
+        })
+    }
+
+    fn linger(&mut self, scratch: &mut [u8], deadline: Instant) -> Next {
+        match self.stream.read(scratch) {
+            _ if Instant::now() >= deadline => Next::Close,
+            Ok(None) => Next::Event(deadline),
+            Ok(Some(1..)) => Next::Turn,
+            Ok(Some(0)) | Err(_) => Next::Close,
+        }
+    }
+
+    fn serve(&mut self, scratch: &mut [u8]) -> Result<Next, Closing> {
+        if !self.session.is_busy() && self.wants_input() {
+            self.receive(scratch)?;
+        }
+        if let Some(need) = self.session.advance(&mut self.input, Thread::EventLoop) {
+            return Ok(Next::Need(need));
+        }
+        // The replies to requests that have arrived together are sent together.
+        if !self.can_handle_request() {
+            self.send()?;
+        }
+        let can_send = self.stream.is_writable() && !self.session.output.is_empty();
+        if can_send || self.can_handle_request() {
+            return Ok(Next::Turn);
+        }
+        let event = if !self.stream.is_writable() {
+            self.wait_for(Awaited::Reading(BUFFER))?
+        } else if self.has_all_input || self.session.end.is_some() {
+            self.session.end.take().transpose()?;
+            debug!("{} has closed its connection", self.accepted.peer);
+            return Ok(Next::Close);
+        } else if self.input.len() > 0 {
+            self.wait_for(Awaited::RestOfRequest)?
+        } else {
+            self.wait_for(Awaited::Request)?
+        };
+        if self.wants_input() && self.stream.is_readable() {
+            return Ok(Next::Turn);
+        }
+        Ok(event)
+    }
+
+    fn can_handle_request(&self) -> bool {
+        !self.input.is_exhausted() && !self.session.output.is_full() && self.session.end.is_none()
+    }
+
+    fn wants_input(&self) -> bool {
+        if self.has_all_input {
+            return false;
+        }
+        if !self.stream.is_writable() {
+            return self.session.client.is_authenticated && self.input.len() < MAX_BACKLOG;
+        }
+        self.input.is_exhausted() && self.session.output.is_empty()
+    }
+
+    fn receive(&mut self, scratch: &mut [u8]) -> Result<(), Closing> {
+        if self.accepted.server.stopping.is_requested() {
+            self.has_all_input = true;
+        } else if let Some(count) = self.stream.read(scratch)? {
+            self.has_all_input = count == 0;
+            self.input.append(&scratch[..count]);
+            self.received = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn send(&mut self) -> Result<(), Closing> {
+        let (output, mut sent) = (&mut self.session.output, 0);
+        output.record(&self.accepted.server.methods, self.received.elapsed());
+        while !output.is_empty() && sent < TURN_BYTES {
+            let bytes = output.next_bytes();
+            let Some(count) = self.stream.write(&bytes[..bytes.len().min(TURN_BYTES)])? else {
                 break;
-            }
-            input.consume(length);
-            // A client without the password gains no time by sending commands.
-            if length > 0 && session.client.is_authenticated {
-                connection.record_use();
-                patience.restart();
-            }
-            if input.filled > 0 {
-                patience.expect_rest();
-            }
-            if length == 0 || !session.client.is_authenticated {
-                patience.check()?;
+            };
+            output.consume(count);
+            sent += count;
+        }
+        self.stream.flush()?;
+        if sent > 0 && self.session.client.is_authenticated {
+            self.accepted.record_use();
+            match &mut self.awaited {
+                Some((Awaited::Reading(left), _)) if sent < *left => *left -= sent,
+                awaited => *awaited = None,
             }
         }
         Ok(())
     }
-}
 
-fn is_pause(error: &io::Error) -> bool {
-    use io::ErrorKind::{Interrupted, TimedOut};
-    matches!(error.kind(), TimedOut | Interrupted)
-}
-
-/// Handles the complete requests at the start of `input`, and returns their total length.
-fn handle_requests(
-    session: &mut Session<'_>,
-    parser: &mut Parser,
-    mut input: &mut [u8],
-    limits: &ServerLimits,
-) -> Result<(usize, Flow), Closing> {
-    let (total, mut pipeline, mut flow) = (input.len(), Pipeline::default(), Flow::Continue);
-    while flow == Flow::Continue && !session.output.has_failed() {
-        let (mut max_size, mut max_backlog) = (MAX_ANONYMOUS_REQUEST, 0);
-        if session.client.is_authenticated {
-            (max_size, max_backlog) = (limits.max_message, MAX_BACKLOG);
-        }
-        // Requests that were received ahead and are still waiting count towards the limit.
-        session.output.max_backlog = max_backlog.saturating_sub(input.len());
-        let length = match parser.parse(input, max_size) {
-            Ok(Some(length)) => length,
-            Ok(None) => break,
-            Err(error) => {
-                let reply = Reply::failure(format!("Protocol error: {error}"));
-                session.answer(UNKNOWN, Err(reply), &mut pipeline);
-                return Err(closing_for(error));
-            }
+    /// Begins or continues to wait for the client. Fails if its time is up.
+    fn wait_for(&mut self, mut awaited: Awaited) -> Result<Next, Closing> {
+        let (limits, now) = (&self.accepted.server.limits, Instant::now());
+        let mut deadline = match awaited {
+            Awaited::Request => now + limits.idle_timeout,
+            _ => now + limits.message_timeout,
         };
-        let (request, rest) = input.split_at_mut(length);
-        input = rest;
-        let request: &[u8] = request;
-        let words = parser.arguments().iter().map(|word| &request[word.clone()]);
-        let (mut few, many): ([&[u8]; FEW_WORDS], Vec<&[u8]>);
-        let words = if words.len() <= FEW_WORDS {
-            few = [&[]; FEW_WORDS];
-            for (place, word) in few.iter_mut().zip(words) {
-                *place = word;
+        if let Some((before, until)) = self.awaited {
+            let is_same = std::mem::discriminant(&before) == std::mem::discriminant(&awaited);
+            // A client without the password gains no time by sending commands.
+            if is_same || (until < deadline && !self.session.client.is_authenticated) {
+                (awaited, deadline) = (before, until);
             }
-            &few[..parser.arguments().len()]
-        } else {
-            many = words.collect();
-            &many[..]
-        };
-        if let [name, arguments @ ..] = words {
-            flow = session.handle(name, arguments, &mut pipeline, input.is_empty());
         }
-    }
-    if flow == Flow::Http {
-        let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
-        return Err(Closing::new(CloseReason::Malformed, why));
-    }
-    session.run(&mut pipeline);
-    Ok((total - input.len(), flow))
-}
-
-fn closing_for(error: ProtocolError) -> Closing {
-    let reason = match error {
-        ProtocolError::TooLarge(_) | ProtocolError::LongInline => CloseReason::TooLarge,
-        _ => CloseReason::Malformed,
-    };
-    Closing::new(reason, format!("invalid Redis request: {error}"))
-}
-
-/// The bytes that have been received and not handled yet.
-#[derive(Default)]
-struct Input {
-    buffer: Vec<u8>,
-    filled: usize,
-}
-
-impl Input {
-    fn unread(&mut self) -> &mut [u8] {
-        &mut self.buffer[..self.filled]
-    }
-
-    /// Reads once. The buffer grows only with the bytes that arrive, and not with a length that is announced.
-    fn read(&mut self, stream: &mut Stream) -> io::Result<usize> {
-        if self.filled == self.buffer.len() {
-            self.buffer.resize((2 * self.filled).max(BUFFER), 0);
+        self.awaited = Some((awaited, deadline));
+        if now < deadline {
+            return Ok(Next::Event(deadline));
         }
-        let count = stream.read(&mut self.buffer[self.filled..])?;
-        self.filled += count;
-        // More is probably waiting, and longer reads make larger batches.
-        if self.filled == self.buffer.len() && self.filled < PIPELINE_BUFFER {
-            self.buffer.resize(2 * self.filled, 0);
-        }
-        Ok(count)
-    }
-
-    fn append(&mut self, bytes: &[u8]) {
-        self.buffer.truncate(self.filled);
-        self.buffer.extend_from_slice(bytes);
-        self.filled = self.buffer.len();
-    }
-
-    fn consume(&mut self, length: usize) {
-        if length == 0 {
-            return;
-        }
-        self.buffer.copy_within(length..self.filled, 0);
-        self.filled -= length;
-        if self.buffer.len() > PIPELINE_BUFFER && self.filled < PIPELINE_BUFFER {
-            self.buffer.truncate(PIPELINE_BUFFER);
-            self.buffer.shrink_to_fit();
-        }
+        let too_slow = |why: &str| Closing::new(CloseReason::TimedOut, why);
+        Err(match awaited {
+            Awaited::Handshake => too_slow("the TLS handshake timed out"),
+            Awaited::RestOfRequest => too_slow("a Redis request took too long to arrive"),
+            Awaited::Reading(_) => too_slow(&format!(
+                "it did not read its replies within {:?}",
+                limits.message_timeout
+            )),
+            Awaited::Request | Awaited::End => Closing::new(
+                CloseReason::Idle,
+                "it was idle, or did not authenticate in time",
+            ),
+        })
     }
 }
 
-/// Decides how long a connection may keep its thread waiting.
-struct Patience<'a> {
-    limits: &'a ServerLimits,
-    idle_until: Instant,
-    /// When the request that has begun to arrive must be complete.
-    complete_by: Option<Instant>,
-}
-
-impl<'a> Patience<'a> {
-    fn new(limits: &'a ServerLimits) -> Patience<'a> {
-        Patience {
-            limits,
-            idle_until: Instant::now() + limits.first_call_timeout.min(limits.idle_timeout),
-            complete_by: None,
-        }
-    }
-
-    /// Records that a request has been answered.
-    fn restart(&mut self) {
-        self.idle_until = Instant::now() + self.limits.idle_timeout;
-        self.complete_by = None;
-    }
-
-    /// Records that a part of a request has arrived.
-    fn expect_rest(&mut self) {
-        let deadline = || Instant::now() + self.limits.message_timeout;
-        self.complete_by = Some(self.complete_by.unwrap_or_else(deadline));
-    }
-
-    fn check(&self) -> Result<(), Closing> {
-        let now = Instant::now();
-        match self.complete_by {
-            Some(deadline) if now >= deadline => {
-                let why = "a Redis request took too long to arrive";
-                Err(Closing::new(CloseReason::TimedOut, why))
-            }
-            None if now >= self.idle_until => {
-                let why = "it was idle, or did not authenticate in time";
-                Err(Closing::new(CloseReason::Idle, why))
-            }
-            _ => Ok(()),
-        }
-    }
+fn first_request(limits: &ServerLimits) -> (Awaited, Instant) {
+    let timeout = limits.first_call_timeout.min(limits.idle_timeout);
+    (Awaited::Request, Instant::now() + timeout)
 }

@@ -8,12 +8,12 @@ use super::syntax::{integer, is};
 use super::{glob, keyspace};
 use crate::protocol::updates::parse_number;
 
-pub(super) fn info(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn info(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let is_named = |name: &str| arguments.iter().any(|argument| is(argument, name));
     let wants_all =
         arguments.is_empty() || ["default", "all", "everything"].into_iter().any(is_named);
     let mut texts = Vec::new();
-    for (name, lines) in sections(client.service) {
+    for (name, lines) in sections(&client.service) {
         if wants_all || is_named(name) {
             texts.push(format!("# {name}\n{lines}\n"));
         }
@@ -65,7 +65,7 @@ fn sections(service: &Service) -> [(&'static str, String); 7] {
     ]
 }
 
-pub(super) fn config(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn config(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     if !is(arguments[0], "get") {
         return Err(unknown_subcommand(arguments[0], "CONFIG GET"));
     }
@@ -99,7 +99,7 @@ pub(super) fn config(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `FUNCTION FLUSH`, with which test suites begin. There are never any functions to flush.
-pub(super) fn function(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn function(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
     if !is(arguments[0], "flush") {
         return Err(unknown_subcommand(arguments[0], "FUNCTION FLUSH"));
     }
@@ -111,7 +111,7 @@ pub(super) fn function(_: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `TIME`, which reads the clock by which values expire.
-pub(super) fn time(client: &mut Client<'_>, _: &[&[u8]]) -> Outcome {
+pub(super) fn time(client: &mut Client, _: &[&[u8]]) -> Outcome {
     let millis = client.service.store.date();
     let parts = [millis / 1000, millis % 1000 * 1000];
     let parts = parts.map(|part| Reply::string(&part.to_string()));
@@ -119,7 +119,7 @@ pub(super) fn time(client: &mut Client<'_>, _: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `WAIT`. There is nothing to wait for, because every live replica has every acknowledged write.
-pub(super) fn wait(client: &mut Client<'_>, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn wait(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     integer(arguments[0])?;
     match parse_number(arguments[1]) {
         None => Err(Reply::error(

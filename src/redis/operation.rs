@@ -14,33 +14,57 @@ pub(super) const NOT_A_FLOAT: Reply = Reply::error("ERR value is not a valid flo
 
 /// What a command does to one key. All times are dates in milliseconds since 1970.
 #[derive(Debug, Clone)]
-pub(super) enum Operation<'a> {
+pub(super) enum Operation {
     Get,
     Exists,
     Type,
     Length,
+    /// Reports the version of the entry, which may be a tombstone.
+    Version,
     GetRange(i64, i64),
     GetBit(usize),
     /// Reports the expiry in this form.
     Expiry(TimeForm),
-    Set(Set<'a>),
+    Set(Set),
     Delete,
     GetDelete,
-    DeleteIfEqual(&'a [u8]),
+    DeleteIfEqual(Box<[u8]>),
     /// Returns the value, and gives it this expiry.
     GetExpiring(Expiry),
-    Append(&'a [u8]),
-    SetRange(usize, &'a [u8]),
+    Append(Box<[u8]>),
+    SetRange(usize, Box<[u8]>),
     SetBit(usize, bool),
     Increment(i64),
     IncrementFloat(Float),
     Expire(Expiry, ExpireIf),
     Persist,
     /// Applies all operations as one, if the key still has the watched version.
-    Transaction(Vec<Operation<'a>>, Option<i64>),
+    Transaction(Vec<Operation>, Option<i64>),
 }
 
-impl Operation<'_> {
+impl Operation {
+    /// Returns about the most bytes that the operation copies or compares in a value of `length` bytes. Raises
+    /// `length` if the value may grow.
+    pub fn cost(&self, length: &mut usize) -> usize {
+        let end = match self {
+            Operation::Transaction(operations, _) => {
+                let costs = operations.iter().map(|operation| operation.cost(length));
+                return costs.fold(0, usize::saturating_add);
+            }
+            Operation::Set(set) => set.value.len(),
+            Operation::Append(tail) => length.saturating_add(tail.len()),
+            Operation::SetRange(offset, part) => offset.saturating_add(part.len()),
+            Operation::SetBit(offset, _) => offset / 8,
+            Operation::GetExpiring(_)
+            | Operation::Expire(..)
+            | Operation::Persist
+            | Operation::IncrementFloat(_) => 0,
+            _ => return 0,
+        };
+        *length = end.max(*length);
+        *length
+    }
+
     /// Returns true if the operation may give the value an expiry.
     pub fn sets_expiry(&self) -> bool {
         let (Operation::Set(Set { expiry, .. })
@@ -72,21 +96,21 @@ impl Operation<'_> {
 }
 
 /// `SET` and its relatives.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Set<'a> {
-    pub value: &'a [u8],
-    pub condition: SetIf<'a>,
+#[derive(Debug, Clone)]
+pub(super) struct Set {
+    pub value: Value,
+    pub condition: SetIf,
     pub expiry: Expiry,
     pub reply: SetReply,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SetIf<'a> {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum SetIf {
     Always,
     Absent,
     Present,
-    Equal(&'a [u8]),
-    NotEqual(&'a [u8]),
+    Equal(Box<[u8]>),
+    NotEqual(Box<[u8]>),
 }
 
 /// The form of the reply to a [`Set`].
@@ -193,11 +217,11 @@ impl State {
     }
 
     /// Applies an operation and returns its reply. An operation that fails changes nothing.
-    pub fn apply(&mut self, operation: &Operation<'_>) -> Reply {
+    pub fn apply(&mut self, operation: &Operation) -> Reply {
         self.try_apply(operation).unwrap_or_else(|error| error)
     }
 
-    fn try_apply(&mut self, operation: &Operation<'_>) -> Outcome {
+    fn try_apply(&mut self, operation: &Operation) -> Outcome {
         let old = self.value.clone();
         let (bytes, exists) = (old.as_deref().unwrap_or_default(), old.is_some());
         Ok(match *operation {
@@ -205,26 +229,29 @@ impl State {
             Operation::Exists => flag(exists),
             Operation::Type => Reply::Status(if exists { "string" } else { "none" }),
             Operation::Length => Reply::Integer(bytes.len() as i64),
+            Operation::Version => Reply::Integer(self.version),
             Operation::GetRange(first, last) => {
                 let range = range_of(bytes.len(), first, last);
                 old.map_or(Reply::string(""), |value| Reply::Stored(value, range))
             }
             Operation::GetBit(offset) => flag(bit_of(bytes, offset)),
             Operation::Expiry(form) => Reply::Integer(self.expiry_in(form)),
-            Operation::Set(set) => set.reply.of(self.set(set)?, old),
+            Operation::Set(ref set) => set.reply.of(self.set(set)?, old),
             Operation::Delete => flag(self.delete()),
             Operation::GetDelete => {
                 self.delete();
                 Reply::value(old)
             }
-            Operation::DeleteIfEqual(expected) => flag(bytes == expected && self.delete()),
+            Operation::DeleteIfEqual(ref expected) => flag(*bytes == **expected && self.delete()),
             Operation::GetExpiring(expiry) => {
                 self.set_expiry(expiry);
                 Reply::value(old)
             }
-            Operation::Append(tail) => self.overwrite(bytes, bytes.len(), tail)?,
-            Operation::SetRange(_, []) => Reply::Integer(bytes.len() as i64),
-            Operation::SetRange(offset, part) => self.overwrite(bytes, offset, part)?,
+            Operation::Append(ref tail) => self.overwrite(bytes, bytes.len(), tail)?,
+            Operation::SetRange(_, ref part) if part.is_empty() => {
+                Reply::Integer(bytes.len() as i64)
+            }
+            Operation::SetRange(offset, ref part) => self.overwrite(bytes, offset, part)?,
             Operation::SetBit(offset, is_set) => {
                 let (byte, mask) = (bytes.get(offset / 8).unwrap_or(&0), 0x80 >> (offset % 8));
                 let byte = if is_set { byte | mask } else { byte & !mask };
@@ -257,7 +284,7 @@ impl State {
         })
     }
 
-    fn transact(&mut self, operations: &[Operation<'_>], watched: Option<i64>) -> Outcome {
+    fn transact(&mut self, operations: &[Operation], watched: Option<i64>) -> Outcome {
         if watched.is_some_and(|version| version != self.version) {
             return Ok(Reply::NilArray);
         }
@@ -274,10 +301,10 @@ impl State {
     }
 
     /// Writes the value if the condition is met, and returns whether it is.
-    fn set(&mut self, set: Set<'_>) -> Result<bool, Reply> {
+    fn set(&mut self, set: &Set) -> Result<bool, Reply> {
         self.check_length(set.value.len())?;
         let old = self.value.as_deref();
-        let is_met = match set.condition {
+        let is_met = match &set.condition {
             SetIf::Always => true,
             SetIf::Absent => old.is_none(),
             SetIf::Present => old.is_some(),
@@ -285,7 +312,7 @@ impl State {
             SetIf::NotEqual(unwanted) => old != Some(unwanted),
         };
         if is_met {
-            self.replace(set.value);
+            self.replace(&set.value);
             self.set_expiry(set.expiry);
         }
         Ok(is_met)

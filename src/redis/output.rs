@@ -1,151 +1,185 @@
-//! `Output`: buffers the replies of a connection, sends them, and counts their commands.
+//! `Output`: the replies of a connection that have not been sent yet, and the counts of their commands.
 
-use std::io;
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::reply::{Reply, Resp, Sink};
-use crate::rpc::duplex::{send_while_receiving, wait_while_receiving};
-use crate::rpc::method_times::{CallTime, Times};
-use crate::rpc::responder::{DeferredReplies, Responder};
-use crate::rpc::server_state::ServerState;
-use crate::rpc::stream::Stream;
-use crate::sys::Instant;
+use crate::rpc::method_times::{MethodTimes, Times};
+use crate::store::Value;
 
-/// Replies are sent once they have this many bytes, even in the middle of a pipeline.
-const BUFFER: usize = 64 * 1024;
+/// No further command is started while this many bytes of replies are waiting.
+pub(super) const BUFFER: usize = 64 * 1024;
 
-/// The commands of one name whose replies have not been sent yet.
+/// The largest buffer that a connection keeps while it is empty.
+const IDLE_BUFFER: usize = 256;
+
+/// A stored value of up to this many bytes takes less memory as a copy than as a [`Part`] of its own.
+const SHORT_VALUE: usize = 128;
+
+/// Encoded replies. Stored values that do not fit into the buffer are not copied, because a short request can ask
+/// for the same large value many times.
+#[derive(Default)]
+pub(super) struct Output {
+    /// The next bytes to send, of which `sent` are gone already.
+    buffer: Vec<u8>,
+    sent: usize,
+    /// What follows the buffer.
+    overflow: VecDeque<Part>,
+    tallies: Vec<Tally>,
+}
+
+enum Part {
+    /// At most [`BUFFER`] bytes.
+    Bytes(Vec<u8>),
+    Stored(Value, Range<usize>),
+}
+
+/// The commands of one name that have not been recorded in the metrics yet.
 struct Tally {
     name: &'static str,
-    times: Arc<Times>,
+    times: Option<Arc<Times>>,
     commands: u64,
     failed: u64,
 }
 
-/// The sending side of a connection.
-pub(super) struct Output<'a> {
-    server: &'a ServerState,
-    stream: Stream,
-    /// None with TLS, where only the connection's thread may write.
-    deferred: Option<DeferredReplies>,
-    buffer: Vec<u8>,
-    /// Set once sending has failed. Later replies are dropped.
-    failure: Option<io::Error>,
-    /// What the client has sent while it was not reading, and the limit on that.
-    pub backlog: Vec<u8>,
-    pub max_backlog: usize,
-    /// When the requests that are being answered were received.
-    received: Instant,
-    tallies: Vec<Tally>,
-}
-
-impl<'a> Output<'a> {
-    pub fn new(server: &'a ServerState, stream: Stream) -> Output<'a> {
-        let deferred = || DeferredReplies::new(stream.clone(), server.limits.message_timeout);
-        Output {
-            server,
-            deferred: stream.tls.is_none().then(deferred),
-            stream,
-            buffer: Vec::new(),
-            failure: None,
-            backlog: Vec::new(),
-            max_backlog: 0,
-            received: Instant::now(),
-            tallies: Vec::new(),
-        }
-    }
-
-    /// Prepares for the replies to requests that have just arrived. Waits for a deferred reply to be sent.
-    pub fn begin(&mut self) {
-        if let Some(deferred) = &self.deferred {
-            wait_while_receiving(
-                deferred,
-                &self.stream.tcp,
-                (&mut self.backlog, self.max_backlog),
-            );
-        }
-        self.received = Instant::now();
-    }
-
+impl Output {
     /// Adds the reply to the command with this name.
     pub fn reply(&mut self, name: &'static str, reply: &Reply, resp: Resp) {
         reply.encode(resp, self);
-        let tally = self.tally(name);
-        tally.commands += 1;
-        tally.failed += u64::from(reply.is_error());
-    }
-
-    /// Returns a responder by which another thread can send the next reply. Returns None if that is impossible,
-    /// or if earlier replies are still in the buffer.
-    pub fn defer(&mut self, name: &'static str) -> Option<Responder> {
-        if self.deferred.is_none() || !self.buffer.is_empty() || !self.backlog.is_empty() {
-            return None;
-        }
-        let time = CallTime::new(self.tally(name).times.clone(), self.received);
-        Some(self.deferred.as_ref()?.defer(time))
-    }
-
-    /// Returns true if another thread has yet to send a reply.
-    pub fn is_deferred(&self) -> bool {
-        self.deferred.as_ref().is_some_and(DeferredReplies::is_open)
-    }
-
-    pub fn has_failed(&self) -> bool {
-        self.failure.is_some()
-    }
-
-    /// Sends the buffered replies, and records their commands in the metrics.
-    pub fn finish(&mut self) -> io::Result<()> {
-        self.send_buffer();
-        let time = self.received.elapsed();
-        for tally in self.tallies.iter_mut().filter(|tally| tally.commands > 0) {
-            tally.times.record(time, tally.commands, tally.failed);
-            (tally.commands, tally.failed) = (0, 0);
-        }
-        self.failure.take().map_or(Ok(()), Err)
-    }
-
-    fn tally(&mut self, name: &'static str) -> &mut Tally {
         let known = self.tallies.iter().position(|tally| tally.name == name);
         let index = known.unwrap_or(self.tallies.len());
         if known.is_none() {
             self.tallies.push(Tally {
                 name,
-                times: self.server.methods.of(name),
+                times: None,
                 commands: 0,
                 failed: 0,
             });
         }
-        &mut self.tallies[index]
+        self.tallies[index].commands += 1;
+        self.tallies[index].failed += u64::from(reply.is_error());
     }
 
-    fn send_buffer(&mut self) {
-        let buffer = std::mem::take(&mut self.buffer);
-        self.send(&buffer);
-        self.buffer = buffer;
-        self.buffer.clear();
-    }
-
-    fn send(&mut self, bytes: &[u8]) {
-        if bytes.is_empty() || self.has_failed() {
-            return;
+    /// Records that the commands that were answered since the last call have each taken `time`.
+    pub fn record(&mut self, methods: &MethodTimes, time: Duration) {
+        for tally in self.tallies.iter_mut().filter(|tally| tally.commands > 0) {
+            let times = tally.times.get_or_insert_with(|| methods.of(tally.name));
+            times.record(time, tally.commands, tally.failed);
+            (tally.commands, tally.failed) = (0, 0);
         }
-        let limits = &self.server.limits;
-        let timeouts = (limits.message_timeout, limits.read_timeout());
-        let backlog = (&mut self.backlog, self.max_backlog);
-        self.failure = send_while_receiving(&self.stream, bytes, backlog, timeouts).err();
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.buffer.is_empty() && self.overflow.is_empty()
+    }
+
+    pub fn is_full(&self) -> bool {
+        !self.overflow.is_empty()
+    }
+
+    /// Returns the next bytes to send.
+    pub fn next_bytes(&mut self) -> &[u8] {
+        // Short parts are joined, so that they do not take a system call each.
+        while self.buffer.len() < BUFFER
+            && let Some(part) = self.overflow.front()
+            && part.bytes().len() <= BUFFER
+        {
+            self.buffer.extend_from_slice(part.bytes());
+            self.overflow.pop_front();
+        }
+        match self.overflow.front() {
+            Some(long) if self.buffer.is_empty() => long.bytes(),
+            _ => &self.buffer[self.sent..],
+        }
+    }
+
+    /// Removes the first `count` of the [next bytes](Output::next_bytes).
+    pub fn consume(&mut self, count: usize) {
+        match self.overflow.front_mut() {
+            Some(Part::Stored(_, range)) if self.buffer.is_empty() => range.start += count,
+            _ => self.sent += count,
+        }
+        if self.sent == self.buffer.len() {
+            self.buffer.clear();
+            self.sent = 0;
+        }
+        if self.is_empty() {
+            self.overflow = VecDeque::new();
+            if self.buffer.capacity() > IDLE_BUFFER {
+                self.buffer = Vec::new();
+            }
+        }
+    }
+
+    fn has_room_for(&self, length: usize) -> bool {
+        self.overflow.is_empty() && self.buffer.len() + length <= BUFFER
     }
 }
 
-impl Sink for Output<'_> {
-    fn put(&mut self, bytes: &[u8]) {
-        if self.buffer.len() + bytes.len() > BUFFER {
-            self.send_buffer();
+impl Part {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Part::Bytes(bytes) => bytes,
+            Part::Stored(value, range) => &value[range.clone()],
         }
-        if bytes.len() > BUFFER {
-            self.send(bytes);
-        } else {
-            self.buffer.extend_from_slice(bytes);
+    }
+}
+
+impl Sink for Output {
+    fn put(&mut self, bytes: &[u8]) {
+        if self.has_room_for(bytes.len()) {
+            return self.buffer.extend_from_slice(bytes);
+        }
+        for piece in bytes.chunks(BUFFER) {
+            match self.overflow.back_mut() {
+                Some(Part::Bytes(last)) if last.len() + piece.len() <= BUFFER => {
+                    last.extend_from_slice(piece)
+                }
+                _ => self.overflow.push_back(Part::Bytes(piece.to_vec())),
+            }
+        }
+    }
+
+    fn put_stored(&mut self, value: &Value, range: Range<usize>) {
+        if range.len() <= SHORT_VALUE || self.has_room_for(range.len()) {
+            return self.put(&value[range]);
+        }
+        self.overflow.push_back(Part::Stored(value.clone(), range));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn replies_leave_whole_and_in_order_however_much_the_socket_takes(
+            steps in prop::collection::vec((0..3 * BUFFER, 0..12u32, any::<bool>(), 0..2 * BUFFER), 1..12)
+        ) {
+            let pattern: Vec<u8> = Vec::from_iter(0..251).repeat(3 * BUFFER / 250);
+            let (mut output, mut expected, mut sent) = (Output::default(), Vec::new(), Vec::new());
+            let mut send = |output: &mut Output, room: usize| {
+                let bytes = output.next_bytes();
+                let count = bytes.len().min(room);
+                sent.extend_from_slice(&bytes[..count]);
+                output.consume(count);
+            };
+            for (length, halvings, is_stored, room) in steps {
+                let bytes = pattern[..length >> halvings].to_vec();
+                let reply = if is_stored { Reply::value(Some(bytes.into())) } else { Reply::Bytes(bytes) };
+                reply.encode(Resp::Two, &mut expected);
+                output.reply("get", &reply, Resp::Two);
+                send(&mut output, room);
+            }
+            while !output.is_empty() {
+                send(&mut output, usize::MAX);
+            }
+            prop_assert!(sent == expected);
         }
     }
 }

@@ -53,11 +53,10 @@ pub(super) type Outcome = Result<Reply, Reply>;
 /// Receives an encoded reply in pieces.
 pub(super) trait Sink {
     fn put(&mut self, bytes: &[u8]);
-}
 
-impl Sink for Vec<u8> {
-    fn put(&mut self, bytes: &[u8]) {
-        self.extend_from_slice(bytes);
+    /// Receives a part of a stored value, which it need not copy.
+    fn put_stored(&mut self, value: &Value, range: Range<usize>) {
+        self.put(&value[range]);
     }
 }
 
@@ -110,7 +109,11 @@ impl Reply {
             (Reply::Nil, Resp::Two) => sink.put(b"$-1\r\n"),
             (Reply::NilArray, Resp::Two) => sink.put(b"*-1\r\n"),
             (Reply::Bytes(bytes), _) => put_blob(b'$', bytes, sink),
-            (Reply::Stored(value, range), _) => put_blob(b'$', &value[range.clone()], sink),
+            (Reply::Stored(value, range), _) => {
+                put_number(b'$', range.len() as i64, sink);
+                sink.put_stored(value, range.clone());
+                sink.put(b"\r\n");
+            }
             (Reply::Text(text), Resp::Two) => put_blob(b'$', text.as_bytes(), sink),
             (Reply::Text(text), Resp::Three) => {
                 put_blob(b'=', format!("txt:{text}").as_bytes(), sink);
@@ -190,6 +193,12 @@ fn put_number(marker: u8, number: i64, sink: &mut impl Sink) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Sink for Vec<u8> {
+        fn put(&mut self, bytes: &[u8]) {
+            self.extend_from_slice(bytes);
+        }
+    }
 
     fn encoded(reply: &Reply) -> String {
         let mut bytes = Vec::new();

@@ -12,6 +12,9 @@ use crate::protocol::updates::parse_number;
 /// The most arguments in one request, including the command's name.
 pub const MAX_ARGUMENTS: usize = 256 * 1024;
 
+/// Requests with up to this many arguments are handled without allocating a list of them.
+pub(super) const FEW_ARGUMENTS: usize = 8;
+
 /// The longest inline command, in bytes.
 const MAX_INLINE: usize = 64 * 1024;
 
@@ -83,6 +86,12 @@ impl Parser {
     /// Returns the positions of the arguments within the request that was parsed last. There may be none.
     pub fn arguments(&self) -> &[Range<usize>] {
         &self.arguments
+    }
+
+    /// Frees the memory that a request with many arguments has taken. Call it only between two requests.
+    pub(super) fn shrink(&mut self) {
+        self.arguments.clear();
+        self.arguments.shrink_to(FEW_ARGUMENTS);
     }
 
     fn parse_array(

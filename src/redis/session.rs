@@ -1,126 +1,236 @@
-//! `Session`: answers the requests of one connection.
+//! `Session`: answers the requests of one connection, in order.
 //!
-//! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch when no further request
-//! has arrived. Any other command first waits for that batch. Two cases are faster:
-//!
-//! * A `GET` that this node can answer at once needs no batch.
-//! * A lone `GET` or direct write is handed to the store, and the thread that gets the result sends the reply.
-//!   The connection's thread then need not be woken.
+//! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
+//! for that batch. A `GET` that this node can answer at once needs no batch.
 
 use std::mem;
 
-use super::batch::{self, direct_write};
+use super::batch::{Answer, Batch, Need, TURN_BYTES, Thread};
 use super::client::Client;
 use super::commands::{self, Command, Handler, Verb};
+use super::input::Input;
 use super::operation::Operation;
 use super::output::Output;
-use super::reply::{OK, Outcome, Reply, Resp};
+use super::reply::{OK, Reply};
+use super::request::ProtocolError;
 use super::syntax::{KeyOperation, is};
-use super::transaction::Transaction;
-use crate::rpc::responder::Responder;
-use crate::store::access::QuickRead;
+use super::transaction::{Exec, Transaction};
+use crate::protocol::placement::KeyBytes;
+use crate::rpc::server_state::Closing;
+use crate::rpc::stats::CloseReason;
 use crate::store::store::Store;
+use crate::sys::thread;
 
-/// A batch is run once it has this many operations.
+/// A batch is run once it has this many operations. A request with more words needs a worker.
 const MAX_BATCH: usize = 1024;
 
-/// The name under which the metrics count the commands that do not exist.
-pub(super) const UNKNOWN: &str = "other";
+/// The largest request of a client that has not authenticated, in bytes.
+const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
 
-/// The commands that wait to be run as a batch. They borrow from the connection's input.
+/// The name under which the metrics count the commands that do not exist.
+const UNKNOWN: &str = "other";
+
+/// The commands that wait to be run as a batch.
 #[derive(Default)]
-pub(super) struct Pipeline<'a> {
+struct Pipeline {
     /// Each command with the number of its operations.
     commands: Vec<(&'static Command, usize)>,
-    operations: Vec<KeyOperation<'a>>,
+    operations: Vec<KeyOperation>,
 }
 
-/// What becomes of the connection after a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flow {
-    Continue,
-    Quit,
-    /// The request is a line of an HTTP request.
-    Http,
+/// The commands that wait for the replies of a batch.
+enum Purpose {
+    Pipeline(Vec<(&'static Command, usize)>),
+    Watch(KeyBytes),
+    Exec(Exec),
 }
 
-/// The state of one connection.
-pub(super) struct Session<'s> {
-    pub client: Client<'s>,
-    pub output: Output<'s>,
-    store: &'s Store,
+/// What has become of a request. Unless it is taken, it stays in the input.
+enum Handled {
+    Taken,
+    AfterPipeline,
+    NeedsWorker,
+}
+
+/// The state of one connection's commands.
+pub(super) struct Session {
+    pub client: Client,
+    pub output: Output,
+    /// Set once no further request will be handled. The replies so far should still be sent.
+    pub end: Option<Result<(), Closing>>,
     transaction: Transaction,
-    max_transaction: usize,
+    pipeline: Pipeline,
+    running: Option<Box<(Batch, Purpose)>>,
+    max_message: usize,
 }
 
-impl<'s> Session<'s> {
-    /// Creates a session whose transactions may have up to `max_transaction` bytes.
-    pub fn new(client: Client<'s>, output: Output<'s>, max_transaction: usize) -> Session<'s> {
-        let service = client.service;
+impl Session {
+    /// Creates a session whose requests and transactions may have up to `max_message` bytes.
+    pub fn new(client: Client, max_message: usize) -> Session {
         Session {
-            store: &service.store,
             client,
-            output,
+            output: Output::default(),
+            end: None,
             transaction: Transaction::default(),
-            max_transaction,
+            pipeline: Pipeline::default(),
+            running: None,
+            max_message,
         }
     }
 
-    /// Answers a request, or adds it to `pipeline`. `is_last` says that no further request has arrived.
-    pub fn handle<'a>(
-        &mut self,
-        name: &[u8],
-        arguments: &[&'a [u8]],
-        pipeline: &mut Pipeline<'a>,
-        is_last: bool,
-    ) -> Flow {
-        let Some(command) = commands::find(name) else {
-            // A web page can make a browser post to localhost, and the lines of the body would be commands.
-            if is(name, "post") || is(name, "host:") {
-                return Flow::Http;
+    /// Returns true while a batch is running.
+    pub fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Handles requests from `input`, up to the end of one batch. Returns what is needed to get there, if anything.
+    pub fn advance(&mut self, input: &mut Input, thread: Thread) -> Option<Need> {
+        if let Some(need) = self.take_requests(input, thread) {
+            return Some(need);
+        }
+        if !self.pipeline.commands.is_empty() {
+            let pipeline = mem::take(&mut self.pipeline);
+            self.start(pipeline.operations, Purpose::Pipeline(pipeline.commands));
+        }
+        let (batch, _) = self.running.as_deref_mut()?;
+        if let Some(need) = batch.advance(&self.client.service.store, thread) {
+            return Some(need);
+        }
+        let (batch, purpose) = *self.running.take()?;
+        self.answer_batch(batch.into_replies(), purpose);
+        None
+    }
+
+    /// Takes the answer to the last need.
+    pub fn accept(&mut self, answer: Answer) {
+        let (batch, _) = self
+            .running
+            .as_deref_mut()
+            .expect("only a batch calls the store");
+        batch.accept(answer);
+    }
+
+    /// Meets `need` on this thread, and then all further needs up to the end of the batch. Blocks.
+    pub fn work(&mut self, input: &mut Input, need: Need) {
+        let mut next = Some(need);
+        while let Some(need) = next {
+            match need {
+                Need::Read(keys, deadline) => {
+                    self.accept(Answer::Read(self.store().read_some(&keys, deadline)))
+                }
+                Need::Write(writes) => self.accept(Answer::Written(self.store().write_all(writes))),
+                Need::Pause(time) => thread::sleep(time),
+                Need::Worker => (),
             }
-            self.transaction.fail();
-            self.answer(UNKNOWN, Err(commands::unknown(name, arguments)), pipeline);
-            return Flow::Continue;
+            next = self.advance(input, Thread::Worker);
+        }
+    }
+
+    fn store(&self) -> &Store {
+        &self.client.service.store
+    }
+
+    /// Answers requests or adds them to the pipeline, until a batch has to run or the connection's turn is over.
+    fn take_requests(&mut self, input: &mut Input, thread: Thread) -> Option<Need> {
+        let mut bytes = 0;
+        while !self.is_busy()
+            && self.end.is_none()
+            && !self.output.is_full()
+            && bytes < TURN_BYTES
+            && self.pipeline.operations.len() < MAX_BATCH
+        {
+            let length = match input.peek(self.max_request())? {
+                Ok(length) => length,
+                Err(error) => {
+                    if self.pipeline.commands.is_empty() {
+                        self.end_with(error);
+                    }
+                    break;
+                }
+            };
+            let is_large = length > TURN_BYTES || input.word_count() > MAX_BATCH;
+            if is_large && thread == Thread::EventLoop {
+                return Some(Need::Worker);
+            }
+            let handled = self.handle(&input.words(), thread);
+            match handled {
+                Handled::Taken => input.consume(length),
+                Handled::AfterPipeline => break,
+                Handled::NeedsWorker => return Some(Need::Worker),
+            }
+            bytes += length;
+        }
+        None
+    }
+
+    fn max_request(&self) -> usize {
+        if self.client.is_authenticated {
+            self.max_message
+        } else {
+            MAX_ANONYMOUS_REQUEST
+        }
+    }
+
+    fn end_with(&mut self, error: ProtocolError) {
+        self.answer(UNKNOWN, &Reply::failure(format!("Protocol error: {error}")));
+        let reason = match error {
+            ProtocolError::TooLarge(_) | ProtocolError::LongInline => CloseReason::TooLarge,
+            _ => CloseReason::Malformed,
+        };
+        self.end = Some(Err(Closing::new(
+            reason,
+            format!("invalid Redis request: {error}"),
+        )));
+    }
+
+    fn handle(&mut self, words: &[&[u8]], thread: Thread) -> Handled {
+        let [name, arguments @ ..] = words else {
+            return Handled::Taken;
+        };
+        let command = commands::find(name);
+        // A web page can make a browser post to localhost, and the lines of the body would be commands.
+        if command.is_none() && (is(name, "post") || is(name, "host:")) {
+            let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
+            self.end = Some(Err(Closing::new(CloseReason::Malformed, why)));
+            self.pipeline = Pipeline::default();
+            return Handled::Taken;
+        }
+        let Some(command) = command else {
+            return self.refuse(UNKNOWN, &commands::unknown(name, arguments));
         };
         if let Err(refusal) = self.admit(command, arguments) {
-            self.transaction.fail();
-            self.answer(command.name, Err(refusal), pipeline);
-            return Flow::Continue;
+            return self.refuse(command.name, &refusal);
         }
         if matches!(command.handler, Handler::Key(..) | Handler::Keys(_))
             && !self.transaction.has_begun()
         {
-            self.add(command, arguments, pipeline, is_last);
-            return Flow::Continue;
+            return self.add(command, arguments);
         }
-        self.run(pipeline);
-        let outcome = self.execute(command, arguments);
-        self.answer(command.name, outcome, pipeline);
-        match command.handler {
-            Handler::Control(Verb::Quit) => Flow::Quit,
-            _ => Flow::Continue,
+        if !self.pipeline.commands.is_empty() {
+            return Handled::AfterPipeline;
         }
+        let is_slow = command.is_slow() || (command.name == "exec" && self.transaction.is_slow());
+        if is_slow && thread == Thread::EventLoop {
+            return Handled::NeedsWorker;
+        }
+        if let Ok(Some(reply)) | Err(reply) = self.execute(command, arguments) {
+            self.answer(command.name, &reply);
+        }
+        Handled::Taken
     }
 
-    /// Runs the commands in `pipeline`, and adds their replies to the output.
-    pub fn run(&mut self, pipeline: &mut Pipeline<'_>) {
-        if pipeline.commands.is_empty() {
-            return;
+    /// Answers a command that cannot run, unless the replies to earlier commands must come first.
+    fn refuse(&mut self, name: &'static str, error: &Reply) -> Handled {
+        if !self.pipeline.commands.is_empty() {
+            return Handled::AfterPipeline;
         }
-        let mut replies = batch::run(self.store, &pipeline.operations).into_iter();
-        pipeline.operations.clear();
-        for (command, count) in pipeline.commands.drain(..) {
-            let reply = command.combine(&mut replies, count);
-            self.output.reply(command.name, &reply, self.client.resp);
-        }
+        self.transaction.fail();
+        self.answer(name, error);
+        Handled::Taken
     }
 
-    /// Adds a reply to the output, after the replies to the commands in `pipeline`.
-    pub fn answer(&mut self, name: &'static str, outcome: Outcome, pipeline: &mut Pipeline<'_>) {
-        self.run(pipeline);
-        let (Ok(reply) | Err(reply)) = outcome;
-        self.output.reply(name, &reply, self.client.resp);
+    fn answer(&mut self, name: &'static str, reply: &Reply) {
+        self.output.reply(name, reply, self.client.resp);
     }
 
     /// Checks that a command may run with these arguments.
@@ -142,80 +252,61 @@ impl<'s> Session<'s> {
         Ok(())
     }
 
-    /// Adds a command on keys to the pipeline, unless there is a faster way.
-    fn add<'a>(
-        &mut self,
-        command: &'static Command,
-        arguments: &[&'a [u8]],
-        pipeline: &mut Pipeline<'a>,
-        is_last: bool,
-    ) {
-        let is_first = pipeline.commands.is_empty();
-        if is_first && command.name == "get" && self.try_get(arguments[0], is_last) {
-            return;
-        }
-        let count = match command.plan(arguments, self.store.date(), &mut pipeline.operations) {
-            Ok(count) => count,
-            Err(error) => return self.answer(command.name, Err(error), pipeline),
-        };
-        if is_first
-            && is_last
-            && let [(key, operation)] = &pipeline.operations[..]
-            && self.try_start_write(command, key, operation)
+    /// Adds a command on keys to the pipeline, unless it can be answered at once.
+    fn add(&mut self, command: &'static Command, arguments: &[&[u8]]) -> Handled {
+        if command.name == "get"
+            && self.pipeline.commands.is_empty()
+            && let Some(value) = self.store().value_at_hand(arguments[0])
         {
-            pipeline.operations.clear();
-            return;
+            self.answer(command.name, &Reply::value(value));
+            return Handled::Taken;
         }
-        pipeline.commands.push((command, count));
-        if pipeline.operations.len() >= MAX_BATCH {
-            self.run(pipeline);
+        match command.plan(
+            arguments,
+            self.store().date(),
+            &mut self.pipeline.operations,
+        ) {
+            Ok(count) => self.pipeline.commands.push((command, count)),
+            Err(error) => return self.refuse(command.name, &error),
         }
+        Handled::Taken
     }
 
-    /// Answers or forwards a `GET` without waiting. Returns false if that is not possible.
-    fn try_get(&mut self, key: &[u8], is_last: bool) -> bool {
-        let resp = self.client.resp;
-        match self.store.read_quickly(key) {
-            QuickRead::Done(value) => self.output.reply("get", &Reply::value(value), resp),
-            QuickRead::Remote(route) if is_last => {
-                let Some(responder) = self.output.defer("get") else {
-                    return false;
-                };
-                self.store.start_read(key, route, move |result| {
-                    let reply = result.map(|entry| Reply::value(entry.and_then(|it| it.value)));
-                    respond(responder, &reply.unwrap_or_else(Reply::from), resp);
-                });
+    fn start(&mut self, operations: Vec<KeyOperation>, purpose: Purpose) {
+        self.running = Some(Box::new((Batch::new(operations), purpose)));
+    }
+
+    fn answer_batch(&mut self, mut replies: Vec<Reply>, purpose: Purpose) {
+        match purpose {
+            Purpose::Pipeline(commands) => {
+                let mut replies = replies.into_iter();
+                for (command, count) in commands {
+                    self.answer(command.name, &command.combine(&mut replies, count));
+                }
             }
-            QuickRead::Remote(_) | QuickRead::Slow => return false,
+            Purpose::Watch(key) => {
+                let reply = self.transaction.end_watch(key, replies.swap_remove(0));
+                self.answer("watch", &reply);
+            }
+            Purpose::Exec(exec) => {
+                let reply = exec.end(replies.pop(), &mut self.client);
+                self.answer("exec", &reply);
+            }
         }
-        true
     }
 
-    /// Starts the only operation of a command as a direct write. Returns false if that is not possible.
-    fn try_start_write(
+    /// Runs or queues a command that does not belong in a pipeline. Returns None if it has started a batch.
+    fn execute(
         &mut self,
         command: &'static Command,
-        key: &[u8],
-        operation: &Operation<'_>,
-    ) -> bool {
-        let Some((write, acknowledgement)) = direct_write(self.store, key, operation) else {
-            return false;
-        };
-        let Some(responder) = self.output.defer(command.name) else {
-            return false;
-        };
-        let resp = self.client.resp;
-        self.store.start_write(write, move |result| {
-            respond(responder, &acknowledgement.reply(result), resp);
-        });
-        true
-    }
-
-    /// Runs or queues a command that does not belong in a pipeline.
-    fn execute(&mut self, command: &'static Command, arguments: &[&[u8]]) -> Outcome {
+        arguments: &[&[u8]],
+    ) -> Result<Option<Reply>, Reply> {
         let has_begun = self.transaction.has_begun();
-        match command.handler {
-            Handler::Control(Verb::Quit) => Ok(OK),
+        let outcome = match command.handler {
+            Handler::Control(Verb::Quit) => {
+                self.end = Some(Ok(()));
+                Ok(OK)
+            }
             Handler::Control(Verb::Reset) => {
                 self.transaction = Transaction::default();
                 self.client.reset();
@@ -226,7 +317,10 @@ impl<'s> Session<'s> {
                 Err(Reply::failure(format!("{name} without MULTI")))
             }
             Handler::Control(Verb::Exec) => {
-                mem::take(&mut self.transaction).execute(&mut self.client)
+                let now = self.store().date();
+                let (exec, operation) = mem::take(&mut self.transaction).begin_exec(now)?;
+                self.start(Vec::from_iter(operation), Purpose::Exec(exec));
+                return Ok(None);
             }
             Handler::Control(Verb::Multi | Verb::Watch) if has_begun => {
                 self.transaction.fail();
@@ -238,25 +332,24 @@ impl<'s> Session<'s> {
                 self.transaction.begin();
                 Ok(OK)
             }
-            Handler::Control(Verb::Watch) => self.transaction.watch(self.store, arguments),
+            Handler::Control(Verb::Watch) => {
+                if let Some(key) = self.transaction.begin_watch(arguments)? {
+                    self.start(vec![(key.clone(), Operation::Version)], Purpose::Watch(key));
+                    return Ok(None);
+                }
+                Ok(OK)
+            }
             Handler::Control(verb) if verb == Verb::Discard || !has_begun => {
                 self.transaction = Transaction::default();
                 Ok(OK)
             }
-            Handler::AllKeys(_, run) if !has_begun => run(self.store, arguments),
+            Handler::AllKeys(_, run) if !has_begun => run(self.store(), arguments),
             Handler::Server(run) if !has_begun => run(&mut self.client, arguments),
             _ => {
-                let queued = self
-                    .transaction
-                    .queue(command, arguments, self.max_transaction);
+                let queued = self.transaction.queue(command, arguments, self.max_message);
                 queued.inspect_err(|_| self.transaction.fail())
             }
-        }
+        };
+        outcome.map(Some)
     }
-}
-
-fn respond(responder: Responder, reply: &Reply, resp: Resp) {
-    let mut bytes = Vec::with_capacity(reply.stored_bytes() + 32);
-    reply.encode(resp, &mut bytes);
-    responder.reply(&bytes, reply.is_error());
 }

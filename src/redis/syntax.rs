@@ -3,23 +3,26 @@
 use super::float::Float;
 use super::operation::{ExpireIf, Expiry, NOT_A_FLOAT, Operation, Set, SetIf, SetReply, TimeForm};
 use super::reply::{NOT_AN_INTEGER, OK, Reply, SYNTAX_ERROR, quoted};
+use crate::protocol::placement::KeyBytes;
 use crate::protocol::updates::parse_number;
+use crate::store::Value;
 
 /// A command on one key.
-pub(super) struct Call<'a, 'b> {
+pub(super) struct Call<'a> {
     /// The command's name in lower case.
     pub name: &'static str,
+    pub key: &'a [u8],
     /// The arguments after the key.
-    pub rest: &'b [&'a [u8]],
+    pub rest: &'a [&'a [u8]],
     /// The present date, with which a time to live must not overflow.
     pub now: i64,
 }
 
 /// An operation, or the error reply for invalid arguments.
-pub(super) type Parsed<'a> = Result<Operation<'a>, Reply>;
+pub(super) type Parsed = Result<Operation, Reply>;
 
 /// An operation together with its key.
-pub(super) type KeyOperation<'a> = (&'a [u8], Operation<'a>);
+pub(super) type KeyOperation = (KeyBytes, Operation);
 
 /// A command that does the same to each of several keys, one key at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,14 +40,14 @@ impl EachKey {
     }
 
     /// Returns the operation for the arguments of one key.
-    pub fn operation<'a>(self, arguments: &[&'a [u8]]) -> KeyOperation<'a> {
+    pub fn operation(self, arguments: &[&[u8]]) -> KeyOperation {
         let operation = match self {
             EachKey::Get => Operation::Get,
-            EachKey::Set => Operation::Set(plain_set(arguments[1])),
+            EachKey::Set => Operation::Set(plain_set(arguments[0], arguments[1])),
             EachKey::Delete => Operation::Delete,
             EachKey::Exists => Operation::Exists,
         };
-        (arguments[0], operation)
+        (KeyBytes::from_slice(arguments[0]), operation)
     }
 
     /// Combines the replies for the keys into the command's reply.
@@ -94,9 +97,9 @@ pub(super) fn integer(argument: &[u8]) -> Result<i64, Reply> {
     parse_number(argument).ok_or(NOT_AN_INTEGER)
 }
 
-fn plain_set(value: &[u8]) -> Set<'_> {
+fn plain_set(key: &[u8], value: &[u8]) -> Set {
     Set {
-        value,
+        value: Value::of(key, value),
         condition: SetIf::Always,
         expiry: Expiry::Never,
         reply: SetReply::OkOrNil,
@@ -110,9 +113,9 @@ enum ExpiryOption<'a> {
     Timed(TimeForm, &'a [u8]),
 }
 
-impl<'a> Call<'a, '_> {
-    pub fn set(&self) -> Parsed<'a> {
-        let (mut set, mut expiry) = (plain_set(self.rest[0]), None);
+impl Call<'_> {
+    pub fn set(&self) -> Parsed {
+        let (mut set, mut expiry) = (plain_set(self.key, self.rest[0]), None);
         let mut options = self.rest[1..].iter().copied();
         while let Some(option) = options.next() {
             let condition = if is(option, "nx") {
@@ -120,9 +123,9 @@ impl<'a> Call<'a, '_> {
             } else if is(option, "xx") {
                 SetIf::Present
             } else if is(option, "ifeq") && set.condition == SetIf::Always {
-                SetIf::Equal(options.next().ok_or(SYNTAX_ERROR)?)
+                SetIf::Equal(options.next().ok_or(SYNTAX_ERROR)?.into())
             } else if is(option, "ifne") && set.condition == SetIf::Always {
-                SetIf::NotEqual(options.next().ok_or(SYNTAX_ERROR)?)
+                SetIf::NotEqual(options.next().ok_or(SYNTAX_ERROR)?.into())
             } else if is(option, "get") {
                 set.reply = SetReply::OldValue;
                 continue;
@@ -141,24 +144,24 @@ impl<'a> Call<'a, '_> {
     }
 
     /// Parses `SETEX` or `PSETEX`.
-    pub fn set_expiring(&self, form: TimeForm) -> Parsed<'a> {
+    pub fn set_expiring(&self, form: TimeForm) -> Parsed {
         let option = ExpiryOption::Timed(form, self.rest[0]);
         Ok(Operation::Set(Set {
             expiry: self.expiry(Some(option), Expiry::Never)?,
-            ..plain_set(self.rest[1])
+            ..plain_set(self.key, self.rest[1])
         }))
     }
 
     /// Parses `SETNX` or `GETSET`.
-    pub fn set_with(&self, condition: SetIf<'a>, reply: SetReply) -> Parsed<'a> {
+    pub fn set_with(&self, condition: SetIf, reply: SetReply) -> Parsed {
         Ok(Operation::Set(Set {
             condition,
             reply,
-            ..plain_set(self.rest[0])
+            ..plain_set(self.key, self.rest[0])
         }))
     }
 
-    pub fn get_expiring(&self) -> Parsed<'a> {
+    pub fn get_expiring(&self) -> Parsed {
         let (mut options, mut expiry) = (self.rest.iter().copied(), None);
         while let Some(option) = options.next() {
             let persist = ("persist", Expiry::Never);
@@ -167,15 +170,15 @@ impl<'a> Call<'a, '_> {
         Ok(Operation::GetExpiring(self.expiry(expiry, Expiry::Keep)?))
     }
 
-    pub fn get_range(&self) -> Parsed<'a> {
+    pub fn get_range(&self) -> Parsed {
         let (first, last) = (integer(self.rest[0])?, integer(self.rest[1])?);
         Ok(Operation::GetRange(first, last))
     }
 
-    pub fn set_range(&self) -> Parsed<'a> {
+    pub fn set_range(&self) -> Parsed {
         let offset = usize::try_from(integer(self.rest[0])?);
         let offset = offset.map_err(|_| Reply::error("ERR offset is out of range"))?;
-        Ok(Operation::SetRange(offset, self.rest[1]))
+        Ok(Operation::SetRange(offset, self.rest[1].into()))
     }
 
     pub fn bit_offset(&self) -> Result<usize, Reply> {
@@ -184,7 +187,7 @@ impl<'a> Call<'a, '_> {
         Ok(offset.ok_or(invalid)? as usize)
     }
 
-    pub fn set_bit(&self) -> Parsed<'a> {
+    pub fn set_bit(&self) -> Parsed {
         let offset = self.bit_offset()?;
         match self.rest[1] {
             bit @ (b"0" | b"1") => Ok(Operation::SetBit(offset, bit == b"1")),
@@ -192,18 +195,18 @@ impl<'a> Call<'a, '_> {
         }
     }
 
-    pub fn decrement_by(&self) -> Parsed<'a> {
+    pub fn decrement_by(&self) -> Parsed {
         let amount = integer(self.rest[0])?.checked_neg();
         let amount = amount.ok_or(Reply::error("ERR decrement would overflow"))?;
         Ok(Operation::Increment(amount))
     }
 
-    pub fn increment_by_float(&self) -> Parsed<'a> {
+    pub fn increment_by_float(&self) -> Parsed {
         let amount = Float::parse(self.rest[0]).ok_or(NOT_A_FLOAT)?;
         Ok(Operation::IncrementFloat(amount))
     }
 
-    pub fn expire(&self, form: TimeForm) -> Parsed<'a> {
+    pub fn expire(&self, form: TimeForm) -> Parsed {
         let mut only = ExpireIf::default();
         for option in &self.rest[1..] {
             match option.to_ascii_lowercase().as_slice() {

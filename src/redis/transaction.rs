@@ -3,12 +3,13 @@
 //! The store can change one key atomically, so a transaction may touch only one key, including the key that it
 //! watches. All its operations become a single operation on that key.
 
-use super::batch;
+use super::batch::TURN_BYTES;
 use super::client::Client;
 use super::commands::{Command, Handler};
 use super::operation::Operation;
 use super::reply::{OK, Outcome, Reply};
-use crate::store::store::Store;
+use super::syntax::KeyOperation;
+use crate::protocol::placement::KeyBytes;
 
 const SEVERAL_KEYS: Reply = Reply::error(
     "CROSSSLOT a transaction can touch only one key, including the key that it watches; send the commands \
@@ -22,7 +23,7 @@ const OVERHEAD: usize = 64;
 #[derive(Default)]
 pub(super) struct Transaction {
     /// The only key that the transaction may touch, once that is decided.
-    key: Option<Vec<u8>>,
+    key: Option<KeyBytes>,
     /// The version that the key had when it was watched.
     watched: Option<i64>,
     /// True if a `WATCH` has failed. A client that pipelines its commands sends the transaction anyway.
@@ -46,6 +47,36 @@ struct Queued {
     arguments: Vec<Vec<u8>>,
 }
 
+impl Queued {
+    fn arguments(&self) -> Vec<&[u8]> {
+        self.arguments.iter().map(Vec::as_slice).collect()
+    }
+}
+
+/// The commands of a running `EXEC`, each with the number of its operations or with its error.
+pub(super) struct Exec(Vec<(Queued, Result<usize, Reply>)>);
+
+impl Exec {
+    /// Returns the reply to `EXEC`, given the reply to the transaction's operation if it has one.
+    pub fn end(self, reply: Option<Reply>, client: &mut Client) -> Reply {
+        let mut replies = match reply {
+            None => Vec::new().into_iter(),
+            Some(Reply::Array(items)) => items.into_iter(),
+            Some(aborted) => return aborted,
+        };
+        let reply_to = |(queued, count): (Queued, Result<usize, Reply>)| {
+            let outcome = match queued.command.handler {
+                Handler::Server(run) => run(client, &queued.arguments()),
+                // Only `UNWATCH` is ever queued, and `EXEC` ends the watch anyway.
+                Handler::Control(_) => Ok(OK),
+                _ => count.map(|count| queued.command.combine(&mut replies, count)),
+            };
+            outcome.unwrap_or_else(|error| error)
+        };
+        Reply::Array(self.0.into_iter().map(reply_to).collect())
+    }
+}
+
 impl Transaction {
     /// Returns true between `MULTI` and `EXEC`.
     pub fn has_begun(&self) -> bool {
@@ -63,20 +94,34 @@ impl Transaction {
         }
     }
 
-    pub fn watch(&mut self, store: &Store, keys: &[&[u8]]) -> Outcome {
-        self.try_watch(store, keys)
-            .inspect_err(|_| self.is_unguarded = true)
+    /// Returns true if `EXEC` may block or compute for long.
+    pub fn is_slow(&self) -> bool {
+        let Stage::Open(queue, bytes) = &self.stage else {
+            return false;
+        };
+        *bytes > TURN_BYTES || queue.iter().any(|queued| queued.command.is_slow())
     }
 
-    fn try_watch(&mut self, store: &Store, keys: &[&[u8]]) -> Outcome {
-        self.check_keys(keys)?;
-        if self.watched.is_none() {
-            // A tombstone's version counts too, so that a key that is created and deleted again has changed.
-            let entry = store.read_some(&keys[..1])?.pop().flatten();
-            self.watched = Some(entry.map_or(0, |entry| entry.version));
-            self.key = Some(keys[0].to_vec());
-        }
-        Ok(OK)
+    /// Begins `WATCH`. Returns the key whose version is needed, unless it is being watched already.
+    pub fn begin_watch(&mut self, keys: &[&[u8]]) -> Result<Option<KeyBytes>, Reply> {
+        self.check_keys(keys)
+            .inspect_err(|_| self.is_unguarded = true)?;
+        Ok(self
+            .watched
+            .is_none()
+            .then(|| KeyBytes::from_slice(keys[0])))
+    }
+
+    /// Returns the reply to `WATCH`, given the reply to [`Operation::Version`]. A tombstone's version counts too, so
+    /// that a key that is created and deleted again has changed.
+    pub fn end_watch(&mut self, key: KeyBytes, version: Reply) -> Reply {
+        let Reply::Integer(version) = version else {
+            self.is_unguarded = true;
+            return version;
+        };
+        self.watched = Some(version);
+        self.key = Some(key);
+        OK
     }
 
     /// Queues a command. The queue may take up to `max_bytes`.
@@ -92,7 +137,7 @@ impl Transaction {
         let keys = command.keys(arguments);
         self.check_keys(&keys)?;
         if self.key.is_none() {
-            self.key = keys.first().map(|key| key.to_vec());
+            self.key = keys.first().map(|key| KeyBytes::from_slice(key));
         }
         if let Stage::Open(queue, bytes) = &mut self.stage {
             let sizes = arguments.iter().map(|argument| argument.len() + OVERHEAD);
@@ -111,9 +156,9 @@ impl Transaction {
         Ok(Reply::Status("QUEUED"))
     }
 
-    /// Runs `EXEC`.
-    pub fn execute(self, client: &mut Client<'_>) -> Outcome {
-        let Stage::Open(queue, _) = &self.stage else {
+    /// Begins `EXEC` at the date `now`. Returns the transaction's operation too, if it touches a key.
+    pub fn begin_exec(self, now: i64) -> Result<(Exec, Option<KeyOperation>), Reply> {
+        let Stage::Open(queue, _) = self.stage else {
             return Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
@@ -123,33 +168,16 @@ impl Transaction {
                 "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
             ));
         }
-        let store: &Store = &client.service.store;
-        let (now, mut operations, mut plans) = (store.date(), Vec::new(), Vec::new());
-        for Queued { command, arguments } in queue {
-            let arguments: Vec<&[u8]> = arguments.iter().map(Vec::as_slice).collect();
-            let count = command.plan(&arguments, now, &mut operations);
-            plans.push((command, arguments, count));
+        let (mut operations, mut plans) = (Vec::new(), Vec::new());
+        for queued in queue {
+            let count = queued
+                .command
+                .plan(&queued.arguments(), now, &mut operations);
+            plans.push((queued, count));
         }
-        let mut replies = Vec::new().into_iter();
-        if let Some(key) = &self.key {
-            let operations = operations.into_iter().map(|(_, operation)| operation);
-            let atomic = Operation::Transaction(operations.collect(), self.watched);
-            match batch::run(store, &[(key, atomic)]).swap_remove(0) {
-                Reply::Array(items) => replies = items.into_iter(),
-                aborted => return Ok(aborted),
-            }
-        }
-        let reply_to =
-            |(command, arguments, count): (&&Command, Vec<&[u8]>, Result<usize, Reply>)| {
-                let outcome = match command.handler {
-                    Handler::Server(run) => run(client, &arguments),
-                    // Only `UNWATCH` is ever queued, and `EXEC` ends the watch anyway.
-                    Handler::Control(_) => Ok(OK),
-                    _ => count.map(|count| command.combine(&mut replies, count)),
-                };
-                outcome.unwrap_or_else(|error| error)
-            };
-        Ok(Reply::Array(plans.into_iter().map(reply_to).collect()))
+        let operations = operations.into_iter().map(|(_, operation)| operation);
+        let atomic = Operation::Transaction(operations.collect(), self.watched);
+        Ok((Exec(plans), self.key.map(|key| (key, atomic))))
     }
 
     fn check_keys(&self, keys: &[&[u8]]) -> Result<(), Reply> {

@@ -63,6 +63,15 @@ type Call<Q, A> = dyn Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync;
 /// block, because that could delay the next batch.
 pub type OnReply<A> = Box<dyn FnOnce(Option<A>) + Send>;
 
+/// Says whether the thread that submits items may make the call to their peer itself.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SendMode {
+    /// The thread may make one call and block until it ends, which avoids waking another thread.
+    MayBlock,
+    /// Background threads make all calls.
+    Background,
+}
+
 /// Batches items of type `Q`, whose replies have type `A`. Cloning is cheap, and threads can share it.
 pub struct Batcher<Q, A>(Arc<ArcSwap<Shared<Q, A>>>);
 
@@ -173,6 +182,15 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         }
         replies.resize_with(items.len(), || None);
         replies
+    }
+
+    /// Works like [`submit`](Batcher::submit) or like [`post`](Batcher::post), as `mode` says.
+    pub(crate) fn start(&self, items: Vec<(Location, Q, OnReply<A>)>, mode: SendMode) {
+        match mode {
+            _ if items.is_empty() => (),
+            SendMode::MayBlock => self.submit(items),
+            SendMode::Background => self.post(items),
+        }
     }
 
     /// Sends each item to its peer. May make one call on this thread, and block as long as that takes.

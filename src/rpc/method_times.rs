@@ -163,11 +163,6 @@ impl Times {
 }
 
 impl CallTime {
-    /// Creates the timer of a call that `began` then, and is counted in `times`.
-    pub fn new(times: Arc<Times>, began: Instant) -> CallTime {
-        CallTime { times, began }
-    }
-
     /// Records the end of the call. `is_failed` is true if the call failed with an exception.
     pub fn stop(&self, is_failed: bool) {
         self.times.record(self.began.elapsed(), 1, is_failed.into());

@@ -16,7 +16,8 @@
 //! chooses which connections to close when there are too many. At the lower levels, `message` limits
 //! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
 //! adds deadlines to TCP. While the direct link to a peer is cut, pools reach the peer through another
-//! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout.
+//! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout. `polled` is a
+//! stream that never blocks, for a port that serves many connections in one thread.
 //!
 //! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
 
@@ -25,12 +26,12 @@ pub mod batcher;
 pub mod dialer;
 pub mod discover;
 pub mod dispatch;
-pub(crate) mod duplex;
 #[doc(hidden)]
 pub mod fanout;
 pub mod limits;
 pub(crate) mod message;
 pub mod method_times;
+pub(crate) mod polled;
 pub mod pool;
 pub mod responder;
 pub mod server;

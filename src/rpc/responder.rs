@@ -62,15 +62,6 @@ impl DeferredReplies {
         *self.0.is_open.lock()
     }
 
-    /// Works like [`wait`](DeferredReplies::wait), but returns false if there is no reply after `timeout`.
-    pub fn wait_for(&self, timeout: Duration) -> bool {
-        let mut is_open = self.0.is_open.lock();
-        self.0
-            .replied
-            .wait_while_for(&mut is_open, |is_open| *is_open, timeout);
-        !*is_open
-    }
-
     /// Blocks until the last call has its reply, so that replies keep the order of the calls.
     pub fn wait(&self) {
         let mut is_open = self.0.is_open.lock();

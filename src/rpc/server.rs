@@ -5,8 +5,6 @@
 //! deadlock. It also cannot be stopped, and limits neither connections nor waiting times. This server
 //! binds its port before the node announces itself, and lets calls in progress finish when it stops.
 //!
-//! An event loop (`epoll` with one or two threads) was measured with 8 and with 50 connections, and was not faster.
-//!
 //! [`ServerLimits`] restricts the number of connections, both in total and per address. It also sets
 //! the maximum message size and the timeouts for messages, replies and idle connections. Strings and
 //! lists have fixed limits. The server closes a connection that sends malformed input, and logs at most
@@ -51,7 +49,7 @@ const BIND_ATTEMPTS: usize = 16;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The longest time for which the server keeps reading from a connection that it is closing.
-const LINGER: Duration = Duration::from_secs(1);
+pub(crate) const LINGER: Duration = Duration::from_secs(1);
 
 /// The error codes which mean that the process or the host has run out of file descriptors.
 const PROCESS_LIMIT: i32 = nix::libc::EMFILE;
@@ -118,10 +116,16 @@ impl Server {
 
     /// Works like [`run`](Server::run), but for any protocol.
     pub(crate) fn run_protocol(self, protocol: impl Protocol) {
-        let (state, protocol) = (self.handle.state, Arc::new(protocol));
+        let protocol = Arc::new(protocol);
+        self.accept_all(move |connection| start_connection(connection, protocol.clone()));
+    }
+
+    /// Works like [`run`](Server::run), but only passes each new connection to `start`.
+    pub(crate) fn accept_all(self, start: impl Fn(Connection) + Send + Sync + 'static) {
+        let (state, start) = (self.handle.state, Arc::new(start));
         for listener in self.listeners {
-            let (server, protocol) = (state.clone(), protocol.clone());
-            let accept = move || accept_connections(&listener, &server, &protocol);
+            let (server, start) = (state.clone(), start.clone());
+            let accept = move || accept_connections(&listener, &server, &*start);
             if !spawn("acceptor", accept) {
                 warn!(
                     "the server is stopping because no thread could be started to accept \
@@ -168,11 +172,11 @@ impl ServerHandle {
 fn accept_connections(
     listener: &TcpListener,
     server: &Arc<ServerState>,
-    protocol: &Arc<impl Protocol>,
+    start: &impl Fn(Connection),
 ) {
     while !server.stopping.is_requested() {
         match listener.accept() {
-            Ok((tcp, peer)) => start_connection(server.insert(tcp, peer), protocol.clone()),
+            Ok((tcp, peer)) => start(server.insert(tcp, peer)),
             Err(e) => recover(&e, server),
         }
     }

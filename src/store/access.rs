@@ -4,20 +4,24 @@
 use std::time::Duration;
 
 use super::rebalance::ReadRoute;
+use super::replica_reads::ForwardedRead;
 use super::store::Store;
-use super::writing::writer::Written;
+use super::writing::writer::{OpenWrite, Written, outcome_unknown};
 use crate::base::batches::fitting;
+use crate::base::collector::{Collector, Slot};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::node::Node;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::limits::MAX_VALUE;
-use crate::protocol::placement::Key;
-use crate::protocol::request::{Terms, WriteRequest};
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::request::{Terms, WriteId, WriteRequest};
 use crate::protocol::scan::network_scan::NetworkScan;
 use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value};
+use crate::rpc::batcher::SendMode;
+use crate::sys::Instant;
 
 /// How long an operation of the store keeps trying.
 pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIMEOUT;
@@ -32,14 +36,93 @@ pub(crate) struct ClientWrite {
     pub terms: Terms,
 }
 
-/// What a node can tell about a key without waiting.
-pub(crate) enum QuickRead {
-    /// This is the key's latest committed value, or the key has none.
-    Done(Option<Value>),
-    /// Another node has the answer. Pass this to [`Store::start_read`].
-    Remote(ReadRoute),
-    /// Only [`Store::read_some`] can tell.
-    Slow,
+impl ClientWrite {
+    fn value_len(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| value.len())
+    }
+
+    fn into_request(self, id: WriteId) -> WriteRequest {
+        let request = WriteRequest::new((self.key, self.value), id, OPERATION_TIMEOUT);
+        WriteRequest {
+            // A write that was rolled back has had no effect, and its condition is checked again.
+            may_restart: true,
+            ..request.with(self.terms)
+        }
+    }
+}
+
+/// Reads and writes of many clients that are started together, so that they share their messages and syncs. Each
+/// client's results arrive by themselves. No method blocks. The callbacks may run on any thread, and must not block.
+pub(crate) struct Calls<'a> {
+    store: &'a Store,
+    reads: Vec<ForwardedRead>,
+    writes: Vec<(ClientWrite, Slot<Written>)>,
+}
+
+impl<'a> Calls<'a> {
+    pub fn new(store: &'a Store) -> Calls<'a> {
+        Calls {
+            store,
+            reads: Vec::new(),
+            writes: Vec::new(),
+        }
+    }
+
+    /// Adds one attempt to read `keys`. `on_done` gets them back if only [`Store::read_some`] can tell.
+    pub fn read(
+        &mut self,
+        keys: Vec<KeyBytes>,
+        on_done: impl FnOnce(Result<Vec<Option<Entry>>, Vec<KeyBytes>>) + Send + 'static,
+    ) {
+        let (fetcher, entries) = (&self.store.fetcher, Collector::with_capacity(keys.len()));
+        for key in &keys {
+            let (key, slot) = (Key::new(key), entries.add_slot());
+            match fetcher.direct_route(key) {
+                ReadRoute::Local => {
+                    let with_date = |entry| fetcher.with_expiry_date(entry);
+                    slot.fill(fetcher.entry_at_hand(key).map(|entry| entry.map(with_date)));
+                }
+                ReadRoute::Remote(placement_id, replica) => {
+                    let on_answer = |answer| slot.fill(answer);
+                    self.reads
+                        .push(fetcher.prepare_fetch(key, (placement_id, replica), on_answer));
+                }
+                ReadRoute::Unavailable => slot.fill(None),
+            }
+        }
+        entries.then(|entries| on_done(Option::from_iter(entries).ok_or(keys)));
+    }
+
+    /// Adds writes of distinct keys that the store [accepts at once](Store::accepts_at_once).
+    pub fn write(
+        &mut self,
+        writes: Vec<ClientWrite>,
+        on_done: impl FnOnce(Vec<Written>) + Send + 'static,
+    ) {
+        let results = Collector::with_capacity(writes.len());
+        self.writes
+            .extend(writes.into_iter().map(|write| (write, results.add_slot())));
+        let or_unknown = |result: Option<Written>| result.unwrap_or_else(outcome_unknown);
+        results.then(move |results| on_done(results.into_iter().map(or_unknown).collect()));
+    }
+
+    pub fn start(self) {
+        self.store
+            .lookup
+            .start_reads(self.reads, SendMode::Background);
+        if self.writes.is_empty() {
+            return;
+        }
+        let writer = &self.store.writer;
+        let mut writes: Vec<OpenWrite> = Vec::with_capacity(self.writes.len());
+        for ((write, slot), id) in self.writes.into_iter().zip(writer.ids.several()) {
+            writes.push((
+                write.into_request(id),
+                Box::new(|result| slot.fill(Some(result))),
+            ));
+        }
+        writer.send(writes, SendMode::Background);
+    }
 }
 
 impl Store {
@@ -83,71 +166,59 @@ impl Store {
         replicas.saturating_sub(down.len())
     }
 
-    /// Reads `key` if this node can answer at once. Never blocks.
-    pub(crate) fn read_quickly(&self, key: &[u8]) -> QuickRead {
+    /// Returns the value of `key`, or the lack of one, if this node can tell at once. Never blocks.
+    pub(crate) fn value_at_hand(&self, key: &[u8]) -> Option<Option<Value>> {
         let key = Key::new(key);
-        match self.fetcher.direct_route(key) {
-            ReadRoute::Local => match self.fetcher.value_at_hand(key) {
-                Some(value) => QuickRead::Done(value),
-                None => QuickRead::Slow,
-            },
-            ReadRoute::Unavailable => QuickRead::Slow,
-            route @ ReadRoute::Remote(..) => QuickRead::Remote(route),
+        if self.fetcher.direct_route(key) != ReadRoute::Local {
+            return None;
         }
-    }
-
-    /// Starts to read `key` along `route`. `on_done` may be called on any thread, and must not block.
-    pub(crate) fn start_read(
-        &self,
-        key: &[u8],
-        route: ReadRoute,
-        on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
-    ) {
-        match route {
-            ReadRoute::Remote(placement_id, replica) => {
-                self.fetcher
-                    .start_fetch(key, (placement_id, replica), on_done);
-            }
-            ReadRoute::Local | ReadRoute::Unavailable => {
-                on_done(self.fetcher.fetch_until(key, call_deadline()));
-            }
-        }
+        Some(
+            self.fetcher
+                .entry_at_hand(key)?
+                .and_then(|entry| entry.value),
+        )
     }
 
     /// Reads all of `keys`, however large their values are. The caller must therefore pass only a few.
-    pub(crate) fn read_some(&self, keys: &[&[u8]]) -> Result<Vec<Option<Entry>>, StoreError> {
+    pub(crate) fn read_some(
+        &self,
+        keys: &[KeyBytes],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key)).collect();
-        self.fetcher.read_for_client(&keys, call_deadline())
+        self.fetcher.read_for_client(&keys, deadline)
     }
 
-    /// Starts a write. `on_done` may be called on any thread, and must not block.
-    pub(crate) fn start_write(
-        &self,
-        write: ClientWrite,
-        on_done: impl FnOnce(Written) + Send + 'static,
-    ) {
-        let request = self.request_for(write);
-        match self.writer.check_writes([&request]) {
-            Ok(()) => self.writer.start_write((request, Box::new(on_done))),
-            Err(refusal) => on_done(Err(refusal)),
-        }
+    /// Returns true if [`Calls::write`] can take these writes. Otherwise they need [`write_all`](Store::write_all),
+    /// which waits or says what is wrong.
+    pub(crate) fn accepts_at_once(&self, writes: &[ClientWrite]) -> bool {
+        let limits = &self.storage.limits;
+        let fits = |write: &ClientWrite| {
+            limits
+                .check_sizes(write.key.len(), write.value_len())
+                .is_ok()
+        };
+        writes.iter().all(fits) && self.guard.admits_call_at_once()
     }
 
     /// Makes writes of distinct keys, and returns their results in order. Each write succeeds or fails alone.
     pub(crate) fn write_all(&self, writes: Vec<ClientWrite>) -> Vec<Written> {
-        let length = |write: &ClientWrite| write.value.as_ref().map_or(0, |value| value.len());
         let mut results = Vec::with_capacity(writes.len());
         let mut rest = writes.into_iter();
         while !rest.as_slice().is_empty() {
-            let lengths = rest.as_slice().iter().take(MAX_WRITES).map(length);
+            let lengths = rest
+                .as_slice()
+                .iter()
+                .take(MAX_WRITES)
+                .map(ClientWrite::value_len);
             let count = fitting(lengths, MAX_VALUE);
             // An oversized write is taken out, because the writer would refuse the whole batch for it.
             let (mut checks, mut requests) = (Vec::with_capacity(count), Vec::with_capacity(count));
-            for write in rest.by_ref().take(count) {
+            for (write, id) in rest.by_ref().take(count).zip(self.writer.ids.several()) {
                 let limits = &self.storage.limits;
-                let check = limits.check_sizes(write.key.len(), length(&write));
+                let check = limits.check_sizes(write.key.len(), write.value_len());
                 if check.is_ok() {
-                    requests.push(self.request_for(write));
+                    requests.push(write.into_request(id));
                 }
                 checks.push(check);
             }
@@ -201,13 +272,5 @@ impl Store {
         limit: i32,
     ) -> Result<KeyPage, StoreError> {
         self.lister.list_keys(prefix, first, limit)
-    }
-
-    fn request_for(&self, write: ClientWrite) -> WriteRequest {
-        let request = self.writer.request((write.key, write.value));
-        let mut request = request.with(write.terms);
-        // A write that was rolled back has had no effect, and its condition is checked again.
-        request.may_restart = true;
-        request
     }
 }

@@ -11,6 +11,7 @@ mod clock;
 mod files;
 mod host;
 mod net;
+mod poll;
 mod random;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -23,8 +24,9 @@ pub(crate) use buffer::Buffer;
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
 pub(crate) use files::{free_bytes, is_out_of_space, sync_all, sync_data, sync_directory};
-pub(crate) use host::host_name;
+pub(crate) use host::{host_name, processors};
 pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
+pub(crate) use poll::Event;
 pub(crate) use random::random_bits;
 pub(crate) use wait::wait_while;
 
@@ -34,14 +36,19 @@ pub(crate) use parking_lot::MutexGuard as UnfairGuard;
 pub(crate) use simulated::{
     locks::{ArcSwap, Condvar, Condvar as UnfairCondvar, Mutex, Mutex as UnfairMutex},
     mpsc,
-    net::{TcpListener, TcpStream, listen, reset_on_close, resolve, send_now, wait_readable},
+    net::{
+        TcpListener, TcpStream, listen, receive_now, reset_on_close, resolve, send_now,
+        wait_readable,
+    },
+    poll::Poller,
     process, thread,
 };
 #[cfg(not(feature = "testing"))]
 pub(crate) use {
     arc_swap::ArcSwap,
-    net::{listen, reset_on_close, resolve, send_now, wait_readable},
+    net::{listen, receive_now, reset_on_close, resolve, send_now, wait_readable},
     parking_lot::{Condvar, Mutex},
+    poll::Poller,
     std::net::{TcpListener, TcpStream},
     std::{process, sync::mpsc, thread},
     unfair::{UnfairCondvar, UnfairGuard, UnfairMutex},

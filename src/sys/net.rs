@@ -36,6 +36,15 @@ pub fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
+/// Reads the bytes that have arrived. Fails with `WouldBlock` if there are none.
+pub fn receive_now(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    Ok(socket::recv(
+        stream.as_raw_fd(),
+        buffer,
+        MsgFlags::MSG_DONTWAIT,
+    )?)
+}
+
 /// Makes the kernel reset the connection and discard unsent data when the stream is closed.
 pub fn reset_on_close(stream: &TcpStream) {
     let reset = linger {

@@ -235,9 +235,13 @@ impl Identity {
         if Timed::new(&tcp, timeout).is_closed()? {
             return Ok(None);
         }
-        let config = self.credentials().server.clone();
-        let tls = ServerConnection::new(config).map_err(io::Error::other)?;
+        let tls = self.server_side()?;
         TlsStream::handshake(tcp, tls.into(), timeout, record_timeout, None).map(Some)
+    }
+
+    /// Returns the server's state for a connection whose handshake has yet to begin. May read the files.
+    pub(crate) fn server_side(&self) -> io::Result<ServerConnection> {
+        ServerConnection::new(self.credentials().server.clone()).map_err(io::Error::other)
     }
 }
 

@@ -81,32 +81,6 @@ impl TlsStream {
         }
     }
 
-    /// Reads what is available, even while earlier bytes wait to be sent. Blocks for the TCP stream's read
-    /// timeout for each part of a record.
-    pub(crate) fn read_without_writing(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut tls = self.tls.lock();
-        let mut tcp = Timed::new(&self.tcp, self.record_timeout);
-        loop {
-            match tls.reader().read(buffer) {
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => (),
-                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
-                read => return read,
-            }
-            tls.read_tls(&mut tcp)?;
-            tls.process_new_packets()
-                .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-        }
-    }
-
-    /// Encrypts some of `bytes`, advances past them, and writes once to `socket`. Returns true if all that was
-    /// encrypted has been written. After a failed write, the next call continues where this one stopped.
-    pub(crate) fn write_once(&self, bytes: &mut &[u8], socket: &mut dyn Write) -> io::Result<bool> {
-        let mut tls = self.tls.lock();
-        *bytes = &bytes[tls.writer().write(bytes)?..];
-        tls.write_tls(socket)?;
-        Ok(!tls.wants_write())
-    }
-
     /// Writes all of `bytes` within `timeout`, as measured by `limit`.
     pub(crate) fn write_all(
         &self,

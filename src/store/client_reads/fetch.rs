@@ -10,13 +10,14 @@ use std::sync::Arc;
 use log::debug;
 
 use crate::base::refusal::StoreError;
-use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::types::call_deadline;
-use crate::protocol::versions::{Entry, Value};
+use crate::protocol::versions::Entry;
+use crate::rpc::batcher::SendMode;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::ReadRoute;
-use crate::store::replica_reads::{Lookup, cut_to_reply};
+use crate::store::replica_reads::{Answer, ForwardedRead, Lookup, cut_to_reply};
 use crate::store::storage::Storage;
 use crate::store::writing::expiry::Expiry;
 use crate::sys::{Instant, thread};
@@ -70,7 +71,7 @@ impl Fetcher {
     /// [`fetch_until`](Fetcher::fetch_until) instead.
     pub fn direct_route(&self, key: Key<'_>) -> ReadRoute {
         // Only `fetch_until` can consult legacy nodes, or tell the client why a call is refused.
-        if self.view.node.has_legacy() || self.guard.admit_call().is_err() {
+        if self.view.node.has_legacy() || !self.guard.admits_call_at_once() {
             return ReadRoute::Unavailable;
         }
         self.view.read_route(key)
@@ -98,9 +99,9 @@ impl Fetcher {
         Some(held.entry)
     }
 
-    /// Like [`lasting_entry`](Fetcher::lasting_entry), but for a caller that wants only the value. It therefore
-    /// also answers for a value that expires later, and for a missing key.
-    pub fn value_at_hand(&self, key: Key<'_>) -> Option<Option<Value>> {
+    /// Like [`lasting_entry`](Fetcher::lasting_entry), but also answers for a value that expires later, and for a
+    /// missing key. The expiry stays in cluster time.
+    pub fn entry_at_hand(&self, key: Key<'_>) -> Answer {
         if self.view.routing().is_in_gap(key, None) {
             return None;
         }
@@ -114,33 +115,58 @@ impl Fetcher {
             return None;
         }
         log_found(key.bytes, entry.as_ref());
-        Some(entry.and_then(|entry| entry.value))
+        Some(entry)
     }
 
     /// Forwards a read to another replica. `route` consists of the id of the read placement and the replica.
     /// `on_done` gets the result and may be called on any thread. Blocks for at most one call.
     pub fn start_fetch(
         self: &Arc<Self>,
-        key: &[u8],
+        key: Key<'_>,
         route: (u64, ProcessId),
         on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
     ) {
-        let (fetcher, owned_key, deadline) = (self.clone(), key.to_vec(), call_deadline());
-        let returns = self.view.routing().returns();
-        self.lookup.start_read(key, route, move |answer| {
-            if let Some(entry) = answer
-                && fetcher.is_final_answer(Key::new(&owned_key), entry.as_ref())
-                && fetcher.view.routing().returns() == returns
-            {
-                log_found(&owned_key, entry.as_ref());
-                on_done(Ok(entry.map(|entry| fetcher.with_expiry_date(entry))));
-                return;
+        let (fetcher, owned_key, deadline) = (
+            self.clone(),
+            KeyBytes::from_slice(key.bytes),
+            call_deadline(),
+        );
+        let read = self.prepare_fetch(key, route, move |answer| {
+            if let Some(entry) = answer {
+                return on_done(Ok(entry));
             }
             // The full read can block, and this callback must not, so the read moves to a thread of its own. If
             // no thread can be started, `on_done` is dropped, which closes the client's connection.
             let thread = thread::Builder::new().name("reader".into());
             let _ = thread.spawn(move || on_done(fetcher.fetch_until(&owned_key, deadline)));
         });
+        self.lookup.start_reads(vec![read], SendMode::MayBlock);
+    }
+
+    /// Returns a read from another replica, for [`Lookup::start_reads`]. `on_answer` may be called on any thread. It
+    /// gets None if only [`fetch_until`](Fetcher::fetch_until) can tell.
+    pub fn prepare_fetch(
+        self: &Arc<Self>,
+        key: Key<'_>,
+        route: (u64, ProcessId),
+        on_answer: impl FnOnce(Answer) + Send + 'static,
+    ) -> ForwardedRead {
+        let (fetcher, point, bytes) = (self.clone(), key.point, KeyBytes::from_slice(key.bytes));
+        let returns = self.view.routing().returns();
+        self.lookup.prepare_read(key.bytes, route, move |answer| {
+            let key = Key {
+                point,
+                bytes: &bytes,
+            };
+            if let Some(entry) = answer
+                && fetcher.is_final_answer(key, entry.as_ref())
+                && fetcher.view.routing().returns() == returns
+            {
+                log_found(key.bytes, entry.as_ref());
+                return on_answer(Some(entry.map(|entry| fetcher.with_expiry_date(entry))));
+            }
+            on_answer(None);
+        })
     }
 
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
@@ -231,7 +257,7 @@ impl Fetcher {
     }
 
     /// Converts the expiry time of an entry from cluster time to the wall-clock date that a client expects.
-    fn with_expiry_date(&self, mut entry: Entry) -> Entry {
+    pub fn with_expiry_date(&self, mut entry: Entry) -> Entry {
         let date = entry.expires_at().map(|time| self.view.node.date_of(time));
         if date != entry.expires_at() {
             entry.value = entry.value.map(|value| value.until(date));

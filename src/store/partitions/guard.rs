@@ -66,6 +66,11 @@ impl PartitionGuard {
         self.check_serving()
     }
 
+    /// Returns true if [`admit_call`](PartitionGuard::admit_call) succeeds without waiting for missing members.
+    pub fn admits_call_at_once(&self) -> bool {
+        self.view.routing().missing().is_empty() && self.admit_call().is_ok()
+    }
+
     /// Works like [`admit_call`](PartitionGuard::admit_call), but does not count the call. It is for the calls
     /// that idle clients repeat, which must not slow down a rebalance.
     pub fn check_serving(&self) -> Result<(), StoreError> {

@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
-use crate::rpc::batcher::{Batcher, Item, OnReply};
+use crate::rpc::batcher::{Batcher, Item, OnReply, SendMode};
 use crate::rpc::pool::Pool;
 
 /// The maximum size of the keys in one call, in bytes, including [`OVERHEAD`] for each key.
@@ -29,6 +29,9 @@ const OVERHEAD: usize = 4;
 pub(crate) struct ReadForwarder {
     calls: Batcher<ReadRequest, ReadReply>,
 }
+
+/// A read that is ready to be started.
+pub(crate) type ForwardedRead = (Location, ReadRequest, OnReply<ReadReply>);
 
 /// A read of one key from one replica.
 pub(crate) struct ReadRequest {
@@ -88,9 +91,18 @@ impl ReadForwarder {
         self.calls.call(requests)
     }
 
-    /// Starts one read and passes the reply to `on_reply`, which must not block. As with
-    /// [`read`](ReadForwarder::read), the reply can be None. Blocks for at most one call.
-    pub fn start(&self, replica: Location, request: ReadRequest, on_reply: OnReply<ReadReply>) {
+    /// Starts reads. As with [`read`](ReadForwarder::read), a reply can be None.
+    pub fn start(&self, reads: Vec<ForwardedRead>, mode: SendMode) {
+        self.calls.start(reads, mode);
+    }
+
+    /// Returns the read that passes the reply to `on_reply`, which must not block.
+    pub fn prepare(
+        &self,
+        replica: Location,
+        request: ReadRequest,
+        on_reply: impl FnOnce(Option<ReadReply>) + Send + 'static,
+    ) -> ForwardedRead {
         let (calls, target) = (self.calls.clone(), replica.clone());
         let repeated = ReadRequest {
             key: request.key.clone(),
@@ -99,11 +111,10 @@ impl ReadForwarder {
         };
         let on_reply = move |reply| match reply {
             // One repetition is enough, because the repeated read is the first key of its batch.
-            Some(ReadReply::NoRoom) => calls.post(vec![(target, repeated, on_reply)]),
+            Some(ReadReply::NoRoom) => calls.post(vec![(target, repeated, Box::new(on_reply))]),
             reply => on_reply(reply),
         };
-        self.calls
-            .submit(vec![(replica, request, Box::new(on_reply))]);
+        (replica, request, Box::new(on_reply))
     }
 }
 

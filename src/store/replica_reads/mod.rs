@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use log::debug;
 
+pub(crate) use self::forwarder::ForwardedRead;
 use self::forwarder::{ReadForwarder, ReadReply, ReadRequest};
 use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -29,6 +30,7 @@ use crate::base::retry::until_done;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::versions::Entry;
+use crate::rpc::batcher::SendMode;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
@@ -47,7 +49,7 @@ const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of trying to read one key. The outer None means that no replica has answered. The inner None
 /// means that a replica has answered and has no entry for the key.
-type Answer = Option<Option<Entry>>;
+pub(crate) type Answer = Option<Option<Entry>>;
 
 /// A key that must be read from another node.
 struct RemoteKey<'a> {
@@ -168,14 +170,19 @@ impl Lookup {
         results
     }
 
-    /// Forwards one read to `replica`, which answers as a replica in the given placement. A failed read is
-    /// not retried. `on_answer` may be called on any thread. Blocks for at most one call.
-    pub fn start_read(
+    /// Starts reads that [`prepare_read`](Lookup::prepare_read) has returned.
+    pub fn start_reads(&self, reads: Vec<ForwardedRead>, mode: SendMode) {
+        self.forwarder.start(reads, mode);
+    }
+
+    /// Returns a read from `replica`, which answers as a replica in the given placement. A failed read is
+    /// not retried. `on_answer` may be called on any thread.
+    pub fn prepare_read(
         &self,
         key: &[u8],
         (placement_id, replica): (u64, ProcessId),
         on_answer: impl FnOnce(Answer) + Send + 'static,
-    ) {
+    ) -> ForwardedRead {
         let request = ReadRequest {
             placement_id,
             key: key.to_vec(),
@@ -190,7 +197,7 @@ impl Lookup {
             }
             Some(ReadReply::NoRoom) | None => on_answer(None),
         };
-        self.forwarder.start(target, request, Box::new(on_reply));
+        self.forwarder.prepare(target, request, on_reply)
     }
 
     /// Finds the replica to read from for each key that has no answer in `results` yet. Reads the key at once

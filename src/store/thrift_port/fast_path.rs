@@ -73,7 +73,7 @@ impl FastCalls {
             && let Some(responder) = defer()
         {
             let owner = (placement_id, owner);
-            self.fetcher.start_fetch(key, owner, move |held| {
+            self.fetcher.start_fetch(placed, owner, move |held| {
                 let mut reply = Vec::with_capacity(256);
                 put_fetched(sequence, &held, &mut reply);
                 responder.reply(&reply, held.is_err());

@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 use super::primary::Primary;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::{SentTo, WriteReply, WriteRequest};
-use crate::protocol::write_queue::{Attempt, Destination, SendMode, WriteQueue};
+use crate::protocol::write_queue::{Attempt, Destination, WriteQueue};
+use crate::rpc::batcher::SendMode;
 
 /// Receives the writes that are addressed to this node as their primary. It is shared between threads.
 pub(crate) struct Inbox {

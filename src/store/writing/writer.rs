@@ -31,8 +31,9 @@ use crate::protocol::request::{
 use crate::protocol::types::{CALL_TIMEOUT, Mutation};
 use crate::protocol::versions::Value;
 use crate::protocol::wire::has_updates;
-use crate::protocol::write_queue::{SendMode, WriteQueue};
+use crate::protocol::write_queue::WriteQueue;
 use crate::rpc::batcher::OnReply;
+use crate::rpc::batcher::SendMode;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
@@ -45,7 +46,7 @@ pub(crate) type Written = Result<Executed, StoreError>;
 type OnDone = Box<dyn FnOnce(Written) + Send>;
 
 /// A write that has no result yet, together with its callback.
-type OpenWrite = (WriteRequest, OnDone);
+pub(crate) type OpenWrite = (WriteRequest, OnDone);
 
 /// Accepts the writes of this node's clients. It is shared between threads.
 pub(crate) struct Writer {
@@ -212,7 +213,7 @@ impl Writer {
 
     /// Sends one attempt of each write to the key's primary, which may be this node. A write whose attempt
     /// brings no result is queued for the retrier.
-    fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, mode: SendMode) {
+    pub fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, mode: SendMode) {
         // The primary is looked up again for every attempt, so that a retry follows a failover.
         let routing = self.view.routing().clone();
         let (mut local, mut remote) = (Vec::new(), Vec::new());
@@ -348,7 +349,7 @@ fn last_writes_of_repeated_keys(requests: &[WriteRequest]) -> BTreeSet<usize> {
 }
 
 /// Returns the error for a write that got no result in time, and that may or may not have taken effect.
-fn outcome_unknown() -> Written {
+pub(crate) fn outcome_unknown() -> Written {
     Err(RefusalKind::OutcomeUnknown.because(format!(
         "the replicas of the key {NOT_IN_TIME}; the write {MAY_HAVE_TAKEN_EFFECT}"
     )))

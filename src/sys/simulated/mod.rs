@@ -5,5 +5,6 @@ pub mod kernel;
 pub(crate) mod locks;
 pub(crate) mod mpsc;
 pub mod net;
+pub(crate) mod poll;
 pub mod process;
 pub mod thread;

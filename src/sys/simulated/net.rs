@@ -166,6 +166,16 @@ pub fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
+pub fn receive_now(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    match stream {
+        Real(stream) => system::receive_now(stream, buffer),
+        Simulated(kernel, id) if kernel.wait_readable(&[*id], Duration::ZERO)[0] => {
+            kernel.read(*id, buffer, false)
+        }
+        Simulated(..) => Err(io::ErrorKind::WouldBlock.into()),
+    }
+}
+
 pub fn reset_on_close(stream: &TcpStream) {
     match stream {
         Real(stream) => system::reset_on_close(stream),

@@ -273,6 +273,23 @@ impl Kernel for SystemCalls {
         sockets.iter().map(|id| network.is_readable(*id)).collect()
     }
 
+    fn report_events(&self, socket: SocketId, queue: usize, token: usize) {
+        with_network(|network, scheduler| {
+            network.sockets[socket].reports_to = Some((queue, token));
+            network.wake_waiters(scheduler, socket);
+        });
+    }
+
+    fn has_events(&self, queue: usize) -> bool {
+        let state = state();
+        state.network.events.contains_key(&(state.process(), queue))
+    }
+
+    fn take_events(&self, queue: usize) -> Vec<(usize, bool)> {
+        let queue = (state().process(), queue);
+        state().network.events.remove(&queue).unwrap_or_default()
+    }
+
     fn shutdown(&self, socket: SocketId, how: Shutdown) {
         with_network(|network, scheduler| network.shutdown(scheduler, socket, how));
     }

@@ -70,6 +70,8 @@ pub struct Socket {
     pub read_timeout: Duration,
     pub write_timeout: Duration,
     pub resets_on_close: bool,
+    /// The address of the event queue that hears of changes, and the token of this socket.
+    pub reports_to: Option<(usize, usize)>,
     /// Connections that wait at a listener.
     pub backlog: VecDeque<SocketId>,
     pub process: ProcessId,
@@ -96,6 +98,8 @@ pub struct Network {
     pub offline: BTreeSet<Host>,
     /// One packet in so many is late by up to 40 ms. None for 0.
     pub late_odds: usize,
+    /// The event queues that are not empty, by their addresses.
+    pub events: BTreeMap<(ProcessId, usize), Vec<(usize, bool)>>,
     listeners: BTreeMap<SocketAddr, SocketId>,
 }
 
@@ -419,7 +423,14 @@ impl Network {
         self.wake_waiters(scheduler, id);
     }
 
-    fn wake_waiters(&self, scheduler: &mut Scheduler, id: SocketId) {
+    pub fn wake_waiters(&mut self, scheduler: &mut Scheduler, id: SocketId) {
+        let socket = &self.sockets[id];
+        if let Some((queue, token)) = socket.reports_to {
+            let events = self.events.entry((socket.process, queue)).or_default();
+            events.push((token, socket.has_received_all || socket.is_reset));
+            let is_polling = |wait: &Wait| matches!(wait, Wait::Address(at) if *at == queue);
+            scheduler.wake_where(socket.process, usize::MAX, is_polling);
+        }
         let is_waiter = |wait: &Wait| matches!(wait, Wait::Sockets(all) if all.contains(&id));
         scheduler.wake_where(self.sockets[id].process, usize::MAX, is_waiter);
     }
