@@ -31,13 +31,21 @@ pub struct WriteId {
     pub number: i64,
 }
 
+impl WriteId {
+    /// Marks a write that gets its id when its first attempt leaves a `WriteQueue`. Nobody else sees this id.
+    pub(crate) const UNASSIGNED: WriteId = WriteId {
+        origin: i64::MIN,
+        number: i64::MIN,
+    };
+}
+
 /// Generates write ids from fresh random bits that it gets from the kernel.
 ///
 /// The generator keeps no state. A child of `fork()` or a clone of a running virtual machine therefore does
 /// not repeat the ids of its parent, provided that the two kernels return different bits. For a clone, this
 /// requires that its kernel is told about the cloning (VM Generation ID) or has handled interrupts since then.
 ///
-/// A write that was in progress when the machine was cloned has the same id in both machines, so it takes
+/// A write that had been sent when the machine was cloned has the same id in both machines, so it takes
 /// effect only once.
 #[derive(Debug, Default)]
 pub struct WriteIds(());
@@ -59,6 +67,15 @@ impl WriteIds {
             number: first.number.wrapping_add(nth),
             ..first
         })
+    }
+
+    /// Works like [`several`](WriteIds::several), but makes no system call until an id is needed.
+    pub(crate) fn on_demand(&self) -> impl FnMut() -> WriteId + use<> {
+        let mut series = None;
+        move || {
+            let series = series.get_or_insert_with(|| WriteIds(()).several());
+            series.next().expect("the series is endless")
+        }
     }
 }
 
@@ -197,6 +214,12 @@ impl WriteRequest {
     /// Only the process that received an attempt knows its result. The write is therefore marked as a retry
     /// as soon as its attempts may have reached two different processes.
     pub fn attempt(&mut self, to: SentTo) -> WriteRequest {
+        self.address(to);
+        self.clone()
+    }
+
+    /// Works like [`attempt`](WriteRequest::attempt) for a caller that sends this very request.
+    pub(crate) fn address(&mut self, to: SentTo) {
         // This also applies if the previous reply was "not the primary". A call is resent when its connection
         // breaks, so that reply may have come from a new process after the old process executed the write.
         self.is_retry |= match &self.sent_to {
@@ -205,7 +228,6 @@ impl WriteRequest {
             SentTo::AnyNode => true,
         };
         self.sent_to = to;
-        self.clone()
     }
 
     /// Returns the time to live that begins when this write takes effect, in milliseconds. Returns None if the

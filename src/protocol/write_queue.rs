@@ -1,9 +1,9 @@
 //! `WriteQueue`: combines the writes that different threads make for the same primary into batches.
 
 use super::placement::ProcessId;
-use super::request::{SentTo, WriteReply, WriteRequest};
+use super::request::{SentTo, WriteId, WriteIds, WriteReply, WriteRequest};
 use crate::base::location::Location;
-use crate::rpc::batcher::{Batcher, Item, OnReply, SendMode};
+use crate::rpc::batcher::{Batcher, Item, Recipient, SendMode};
 
 /// The maximum size of the writes in one call, in bytes, unless a single write is larger.
 const MAX_BATCH: usize = 256 * 1024;
@@ -11,8 +11,8 @@ const MAX_BATCH: usize = 256 * 1024;
 /// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 64;
 
-/// One attempt of a write, and the callback that receives its reply.
-pub(crate) type Attempt = (WriteRequest, OnReply<WriteReply>);
+/// One attempt of a write, and the recipient of its reply.
+pub(crate) type Attempt = (WriteRequest, Recipient<WriteRequest, WriteReply>);
 
 /// Where the batches of a queue go: over the network, or to the primary in this process.
 pub(crate) trait Destination: Send + Sync + 'static {
@@ -40,6 +40,12 @@ impl WriteQueue {
         WriteQueue { calls }
     }
 
+    /// Creates a queue for a node, which never continues in the child of a `fork()`.
+    pub fn of_node(destination: impl Destination) -> WriteQueue {
+        let calls = WriteQueue::new(destination).calls.ignoring_forks();
+        WriteQueue { calls }
+    }
+
     /// Sends writes to their primaries in parallel, and returns the replies in the same order. A reply is None
     /// if the call failed, in which case the write may or may not have been executed.
     ///
@@ -57,13 +63,12 @@ impl WriteQueue {
         self.calls.call(writes.into_iter().map(write).collect())
     }
 
-    /// Starts to send writes to their primaries, and passes each reply to the write's callback, which must not
-    /// block. The callback gets None if the call failed, in which case the write may or may not have been
+    /// Starts to send writes to their primaries, and passes each reply to the write's recipient, which must not
+    /// block. The recipient gets None if the call failed, in which case the write may or may not have been
     /// executed.
     pub fn start(&self, writes: Vec<Attempt>, mode: SendMode) {
-        let write = |(write, on_reply)| (primary_of(&write).location.clone(), write, on_reply);
-        let writes = writes.into_iter().map(write).collect();
-        self.calls.start(writes, mode);
+        let write = |(write, recipient)| (primary_of(&write).location.clone(), write, recipient);
+        self.calls.start(writes.into_iter().map(write), mode);
     }
 }
 
@@ -85,5 +90,17 @@ impl Item for WriteRequest {
     /// a message names one generation of the primary.
     fn can_join(&self, first: &WriteRequest) -> bool {
         self.sent_to == first.sent_to
+    }
+
+    /// Gives ids to the writes that have none, with one system call for all. A supply of ids that lasted longer than
+    /// a batch would be used twice if the machine were cloned.
+    fn prepare(batch: &mut [WriteRequest]) {
+        let mut new_id = WriteIds::default().on_demand();
+        for write in batch
+            .iter_mut()
+            .filter(|write| write.id == WriteId::UNASSIGNED)
+        {
+            write.id = new_id();
+        }
     }
 }

@@ -133,6 +133,9 @@ impl EventLoop {
 
     /// Starts the jobs without blocking.
     pub fn start(&mut self, jobs: Vec<Job>) {
+        if jobs.is_empty() {
+            return;
+        }
         let service = self.service.clone();
         let mut calls = Calls::new(&service.store);
         for Job(guest, need) in jobs {

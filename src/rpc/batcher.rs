@@ -52,6 +52,13 @@ pub trait Item: Send + 'static {
     fn can_join(&self, _first: &Self) -> bool {
         true
     }
+
+    /// Completes the items of a batch that has left the queue, just before it is sent.
+    fn prepare(_batch: &mut [Self])
+    where
+        Self: Sized,
+    {
+    }
 }
 
 /// A function that sends a non-empty batch and returns the replies in order. It may return fewer
@@ -62,6 +69,19 @@ type Call<Q, A> = dyn Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync;
 /// A callback that receives the reply to an item, or `None` if the call produced no reply. It must not
 /// block, because that could delay the next batch.
 pub type OnReply<A> = Box<dyn FnOnce(Option<A>) + Send>;
+
+/// Who gets the reply to an item.
+pub(crate) enum Recipient<Q, A> {
+    Callback(OnReply<A>),
+    /// The item has this position in a group. That takes no allocation for each item.
+    Group(Arc<dyn Group<Q, A>>, usize),
+}
+
+/// The recipient of the replies to several items.
+pub(crate) trait Group<Q, A>: Send + Sync {
+    /// Works like an [`OnReply`], but also gets the item back, so that it needs no copy for another attempt.
+    fn on_reply(self: Arc<Self>, index: usize, item: Q, reply: Option<A>);
+}
 
 /// Says whether the thread that submits items may make the call to their peer itself.
 #[derive(Debug, Clone, Copy)]
@@ -82,8 +102,8 @@ impl<Q, A> Clone for Batcher<Q, A> {
 }
 
 struct Shared<Q, A> {
-    /// The process whose threads use the queues.
-    process: u32,
+    /// The process whose threads use the queues, or None if no child of a `fork()` uses the batcher.
+    process: Option<u32>,
     call: Arc<Call<Q, A>>,
     max_wait: Duration,
     max_size: usize,
@@ -94,7 +114,7 @@ struct Shared<Q, A> {
 
 /// The items that wait for one peer.
 struct Queue<Q, A> {
-    waiting: VecDeque<(Q, OnReply<A>)>,
+    waiting: VecDeque<(Q, Recipient<Q, A>)>,
     /// When the newest call started, if one is in flight or about to be.
     busy_since: Option<Instant>,
     /// Wakes the sender that is waiting for work. `None` if no sender is idle.
@@ -127,7 +147,7 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         call: impl Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync + 'static,
     ) -> Batcher<Q, A> {
         Batcher(Arc::new(ArcSwap::from_pointee(Shared {
-            process: process::id(),
+            process: Some(process::id()),
             call: Arc::new(call),
             max_wait,
             max_size,
@@ -135,19 +155,22 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         })))
     }
 
+    /// Makes a new batcher skip the system call that detects a `fork()`. This suits a node, which cannot continue in
+    /// a child process anyway.
+    pub(crate) fn ignoring_forks(self) -> Batcher<Q, A> {
+        self.0.store(self.0.load().for_process(None));
+        self
+    }
+
     /// Returns the shared state of the current process, and recreates it after a `fork()`.
     fn shared(&self) -> Guard<Arc<Shared<Q, A>>> {
-        let (shared, process) = (self.0.load(), process::id());
+        let shared = self.0.load();
+        let process = shared.process.map(|_| process::id());
         if shared.process == process {
             return shared;
         }
-        let own = Shared {
-            process,
-            call: shared.call.clone(),
-            queues: Mutex::default(),
-            ..**shared
-        };
-        self.0.compare_and_swap(&shared, Arc::new(own));
+        self.0
+            .compare_and_swap(&shared, shared.for_process(process));
         self.0.load()
     }
 
@@ -184,56 +207,87 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         replies
     }
 
-    /// Works like [`submit`](Batcher::submit) or like [`post`](Batcher::post), as `mode` says.
-    pub(crate) fn start(&self, items: Vec<(Location, Q, OnReply<A>)>, mode: SendMode) {
-        match mode {
-            _ if items.is_empty() => (),
-            SendMode::MayBlock => self.submit(items),
-            SendMode::Background => self.post(items),
-        }
-    }
-
     /// Sends each item to its peer. May make one call on this thread, and block as long as that takes.
     pub fn submit(&self, items: Vec<(Location, Q, OnReply<A>)>) {
+        self.start(items.into_iter().map(with_callback), SendMode::MayBlock);
+    }
+
+    /// Sends each item to its peer in the background. Blocks only if no thread can be started.
+    pub fn post(&self, items: Vec<(Location, Q, OnReply<A>)>) {
+        self.start(items.into_iter().map(with_callback), SendMode::Background);
+    }
+
+    /// Works like [`submit`](Batcher::submit) or like [`post`](Batcher::post), as `mode` says.
+    pub(crate) fn start(
+        &self,
+        items: impl ExactSizeIterator<Item = (Location, Q, Recipient<Q, A>)>,
+        mode: SendMode,
+    ) {
+        if items.len() == 0 {
+            return;
+        }
         let shared = self.shared();
         let mut idle = shared.enqueue(items);
-        let own = idle.pop();
+        let own = match mode {
+            SendMode::MayBlock => idle.pop(),
+            SendMode::Background => None,
+        };
         idle.iter().for_each(|peer| shared.hand_over(peer));
         if let Some(peer) = own {
             deliver(shared.call_next(&peer, None, None));
             shared.hand_over(&peer);
         }
     }
-
-    /// Sends each item to its peer in the background. Blocks only if no thread can be started.
-    pub fn post(&self, items: Vec<(Location, Q, OnReply<A>)>) {
-        let shared = self.shared();
-        let idle = shared.enqueue(items);
-        idle.iter().for_each(|peer| shared.hand_over(peer));
-    }
 }
 
-/// The callbacks of a call's items, each with its reply.
-type Replies<A> = Vec<(OnReply<A>, Option<A>)>;
+fn with_callback<Q, A>(
+    (to, item, on_reply): (Location, Q, OnReply<A>),
+) -> (Location, Q, Recipient<Q, A>) {
+    (to, item, Recipient::Callback(on_reply))
+}
 
-fn deliver<A>(replies: Option<Replies<A>>) {
-    for (on_reply, reply) in replies.into_iter().flatten() {
-        on_reply(reply);
+/// The items of a call, and their recipients in the same order.
+type Batch<Q, A> = (Vec<Q>, Vec<Recipient<Q, A>>);
+
+/// A batch, and the replies to its first items.
+type Replies<Q, A> = (Batch<Q, A>, Vec<A>);
+
+fn deliver<Q, A>(replies: Option<Replies<Q, A>>) {
+    let ((items, recipients), replies) = replies.unwrap_or_default();
+    let mut replies = replies.into_iter();
+    for (item, recipient) in items.into_iter().zip(recipients) {
+        match recipient {
+            Recipient::Callback(on_reply) => on_reply(replies.next()),
+            Recipient::Group(group, index) => group.on_reply(index, item, replies.next()),
+        }
     }
 }
 
 impl<Q: Item, A: Send + 'static> Shared<Q, A> {
+    /// Returns the same settings with empty queues.
+    fn for_process(&self, process: Option<u32>) -> Arc<Shared<Q, A>> {
+        Arc::new(Shared {
+            process,
+            call: self.call.clone(),
+            queues: Mutex::default(),
+            ..*self
+        })
+    }
+
     /// Adds items to the queues of their peers. Returns the peers whose queues were idle or held up by
     /// a slow call. The caller must make sure that the next call to each of them is made.
-    fn enqueue(&self, items: Vec<(Location, Q, OnReply<A>)>) -> Vec<Location> {
+    fn enqueue(
+        &self,
+        items: impl Iterator<Item = (Location, Q, Recipient<Q, A>)>,
+    ) -> Vec<Location> {
         let now = Instant::now();
         let (mut queues, mut idle) = (self.queues.lock(), Vec::new());
-        for (to, item, on_reply) in items {
+        for (to, item, recipient) in items {
             let queue = match queues.get_mut(&to) {
                 Some(queue) => queue,
                 None => queues.entry(to.clone()).or_default(),
             };
-            queue.waiting.push_back((item, on_reply));
+            queue.waiting.push_back((item, recipient));
             let is_held_up = |since| now.saturating_duration_since(since) > self.max_wait;
             if queue.busy_since.is_none_or(is_held_up) {
                 queue.busy_since = Some(now);
@@ -249,9 +303,9 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     fn call_next(
         &self,
         peer: &Location,
-        before: Option<Replies<A>>,
+        before: Option<Replies<Q, A>>,
         sender: Option<&mpsc::Sender<()>>,
-    ) -> Option<Replies<A>> {
+    ) -> Option<Replies<Q, A>> {
         let before = Cell::new(before);
         let on_sent = || deliver(before.take());
         let mut queues = self.queues.lock();
@@ -263,21 +317,19 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             queue.idle_sender.get_or_insert_with(|| sender.clone());
         }
         drop(queues);
-        let replies = batch.map(|(items, mut on_replies)| {
+        let replies = batch.map(|mut batch| {
+            let items = &mut batch.0;
+            Q::prepare(items);
             if items.iter().map(Item::size).sum::<usize>() > LARGE_BATCH {
                 on_sent();
             }
-            let call = AssertUnwindSafe(|| (self.call)(peer, &items, &on_sent));
+            let call = AssertUnwindSafe(|| (self.call)(peer, items, &on_sent));
             // The items of a call that panics get no reply.
             let replies = catch_unwind(call);
             if replies.as_ref().is_ok_and(Vec::is_empty) {
-                on_replies.extend(self.take_held_up(peer));
+                batch.extend(self.take_held_up(peer));
             }
-            let mut replies = replies.unwrap_or_default().into_iter();
-            let replies = on_replies
-                .into_iter()
-                .map(|on_reply| (on_reply, replies.next()));
-            replies.collect()
+            (batch, replies.unwrap_or_default())
         });
         on_sent();
         replies
@@ -286,14 +338,14 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     /// Takes the items that were waiting behind a slow call that has failed, so that they fail too.
     /// Another call to a hanging peer would take just as long, and the submitters may know a better
     /// peer by now.
-    fn take_held_up(&self, peer: &Location) -> Vec<OnReply<A>> {
+    fn take_held_up(&self, peer: &Location) -> Vec<(Q, Recipient<Q, A>)> {
         let mut queues = self.queues.lock();
         let is_long = |since: Instant| since.elapsed() > self.max_wait;
         let queue = queues
             .get_mut(peer)
             .filter(|queue| queue.busy_since.is_some_and(is_long));
         let waiting = queue.into_iter().flat_map(|queue| queue.waiting.drain(..));
-        waiting.map(|(_, on_reply)| on_reply).collect()
+        waiting.collect()
     }
 
     /// Hands a busy queue over to a sender thread, or marks the queue idle if it is empty.
@@ -366,7 +418,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
 impl<Q: Item, A> Queue<Q, A> {
     /// Takes the items for the next call. If no items are waiting, marks the queue idle and returns
     /// `None`.
-    fn take_batch(&mut self, max_size: usize) -> Option<(Vec<Q>, Vec<OnReply<A>>)> {
+    fn take_batch(&mut self, max_size: usize) -> Option<Batch<Q, A>> {
         self.busy_since = (!self.waiting.is_empty()).then(Instant::now);
         let count = batch_len(self.waiting.iter().map(|(item, _)| item), max_size);
         (count > 0).then(|| self.waiting.drain(..count).unzip())

@@ -6,16 +6,16 @@ use std::time::Duration;
 use super::rebalance::ReadRoute;
 use super::replica_reads::ForwardedRead;
 use super::store::Store;
-use super::writing::writer::{OpenWrite, Written, outcome_unknown};
+use super::writing::writer::{OpenWrite, Writer, Written};
 use crate::base::batches::fitting;
-use crate::base::collector::{Collector, Slot};
+use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
 use crate::node::Node;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::request::{Terms, WriteId, WriteRequest};
+use crate::protocol::request::{Terms, WriteRequest};
 use crate::protocol::scan::network_scan::NetworkScan;
 use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::call_deadline;
@@ -41,8 +41,8 @@ impl ClientWrite {
         self.value.as_ref().map_or(0, |value| value.len())
     }
 
-    fn into_request(self, id: WriteId) -> WriteRequest {
-        let request = WriteRequest::new((self.key, self.value), id, OPERATION_TIMEOUT);
+    fn into_request(self, writer: &Writer) -> WriteRequest {
+        let request = writer.request((self.key, self.value));
         WriteRequest {
             // A write that was rolled back has had no effect, and its condition is checked again.
             may_restart: true,
@@ -56,7 +56,7 @@ impl ClientWrite {
 pub(crate) struct Calls<'a> {
     store: &'a Store,
     reads: Vec<ForwardedRead>,
-    writes: Vec<(ClientWrite, Slot<Written>)>,
+    writes: Vec<OpenWrite>,
 }
 
 impl<'a> Calls<'a> {
@@ -99,29 +99,18 @@ impl<'a> Calls<'a> {
         writes: Vec<ClientWrite>,
         on_done: impl FnOnce(Vec<Written>) + Send + 'static,
     ) {
-        let results = Collector::with_capacity(writes.len());
-        self.writes
-            .extend(writes.into_iter().map(|write| (write, results.add_slot())));
-        let or_unknown = |result: Option<Written>| result.unwrap_or_else(outcome_unknown);
-        results.then(move |results| on_done(results.into_iter().map(or_unknown).collect()));
+        let writer = &self.store.writer;
+        let requests = writes.into_iter().map(|write| write.into_request(writer));
+        self.writes.extend(writer.open(requests, on_done));
     }
 
     pub fn start(self) {
         self.store
             .lookup
             .start_reads(self.reads, SendMode::Background);
-        if self.writes.is_empty() {
-            return;
-        }
-        let writer = &self.store.writer;
-        let mut writes: Vec<OpenWrite> = Vec::with_capacity(self.writes.len());
-        for ((write, slot), id) in self.writes.into_iter().zip(writer.ids.several()) {
-            writes.push((
-                write.into_request(id),
-                Box::new(|result| slot.fill(Some(result))),
-            ));
-        }
-        writer.send(writes, SendMode::Background);
+        self.store
+            .writer
+            .send(self.writes.into_iter(), SendMode::Background);
     }
 }
 
@@ -214,11 +203,11 @@ impl Store {
             let count = fitting(lengths, MAX_VALUE);
             // An oversized write is taken out, because the writer would refuse the whole batch for it.
             let (mut checks, mut requests) = (Vec::with_capacity(count), Vec::with_capacity(count));
-            for (write, id) in rest.by_ref().take(count).zip(self.writer.ids.several()) {
+            for write in rest.by_ref().take(count) {
                 let limits = &self.storage.limits;
                 let check = limits.check_sizes(write.key.len(), write.value_len());
                 if check.is_ok() {
-                    requests.push(write.into_request(id));
+                    requests.push(write.into_request(&self.writer));
                 }
                 checks.push(check);
             }

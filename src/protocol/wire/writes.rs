@@ -46,7 +46,8 @@ pub fn to_requests(
     let lifetime = Duration::from_millis(ATTEMPT_LIFETIME_MS);
     let now = Instant::now();
     let earliest = now.checked_sub(lifetime).unwrap_or(clock);
-    let request = |write: wire::Write| {
+    let mut new_id = ids.on_demand();
+    let request = |write: wire::Write| -> Result<WriteRequest, DecodeError> {
         let key = write.key.ok_or("received a write without a key")?;
         let is_named = write.id.is_some();
         let by_clock = |millis: Option<i64>| {
@@ -72,19 +73,23 @@ pub fn to_requests(
             update: None,
             may_restart: false,
             key,
-            id: write.id.map_or_else(|| ids.next(), WriteId::from),
+            id: write.id.map_or_else(&mut new_id, WriteId::from),
             // A write with an id but no deadline may have been delayed while its caller tried another node.
             is_retry: write.is_retry.unwrap_or(false) || (is_named && until.is_none()),
             started: match is_named {
                 true => began.unwrap_or(earliest),
-                false => Instant::now(),
+                false => now,
             },
             deadline: until.unwrap_or(deadline).min(deadline),
             sent_to: SentTo::Nobody,
             condition: write.if_version.map(Condition::Version),
         })
     };
-    writes.into_iter().map(request).collect()
+    let mut requests = Vec::with_capacity(writes.len());
+    for request in writes.into_iter().map(request) {
+        requests.push(request?);
+    }
+    Ok(requests)
 }
 
 /// Encodes a write for its primary. The start time and the deadline are given on the primary's clock.

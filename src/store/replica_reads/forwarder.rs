@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
-use crate::rpc::batcher::{Batcher, Item, OnReply, SendMode};
+use crate::rpc::batcher::{Batcher, Item, Recipient, SendMode};
 use crate::rpc::pool::Pool;
 
 /// The maximum size of the keys in one call, in bytes, including [`OVERHEAD`] for each key.
@@ -31,7 +31,7 @@ pub(crate) struct ReadForwarder {
 }
 
 /// A read that is ready to be started.
-pub(crate) type ForwardedRead = (Location, ReadRequest, OnReply<ReadReply>);
+pub(crate) type ForwardedRead = (Location, ReadRequest, Recipient<ReadRequest, ReadReply>);
 
 /// A read of one key from one replica.
 pub(crate) struct ReadRequest {
@@ -78,7 +78,7 @@ impl ReadForwarder {
                 Err(e) => on_failed_call(&node, replica, requests, &e),
             };
         ReadForwarder {
-            calls: Batcher::new(MAX_BATCH, call),
+            calls: Batcher::new(MAX_BATCH, call).ignoring_forks(),
         }
     }
 
@@ -93,7 +93,7 @@ impl ReadForwarder {
 
     /// Starts reads. As with [`read`](ReadForwarder::read), a reply can be None.
     pub fn start(&self, reads: Vec<ForwardedRead>, mode: SendMode) {
-        self.calls.start(reads, mode);
+        self.calls.start(reads.into_iter(), mode);
     }
 
     /// Returns the read that passes the reply to `on_reply`, which must not block.
@@ -114,7 +114,7 @@ impl ReadForwarder {
             Some(ReadReply::NoRoom) => calls.post(vec![(target, repeated, Box::new(on_reply))]),
             reply => on_reply(reply),
         };
-        (replica, request, Box::new(on_reply))
+        (replica, request, Recipient::Callback(Box::new(on_reply)))
     }
 }
 

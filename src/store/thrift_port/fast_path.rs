@@ -114,7 +114,7 @@ impl FastCalls {
             let result = result.as_ref().map(|done| done.outcome.version);
             responder.reply(&write_reply(sequence, result), result.is_err());
         };
-        self.writer.start_write((request, Box::new(on_done)));
+        self.writer.start_write(request, on_done);
         Some(call.len() - rest.len())
     }
 
@@ -134,7 +134,7 @@ impl FastCalls {
             let reply = increment_reply(sequence, number.as_ref().copied());
             responder.reply(&reply, number.is_err());
         };
-        self.writer.start_write((request, Box::new(on_done)));
+        self.writer.start_write(request, on_done);
         Some(call.len() - rest.len())
     }
 }

@@ -20,7 +20,7 @@ impl Inbox {
             primary: primary.clone(),
             // The reference is weak, because an idle thread of the queue can outlive the store. A strong
             // reference would keep the data directory open for that long.
-            queue: WriteQueue::new(Arc::downgrade(primary)),
+            queue: WriteQueue::of_node(Arc::downgrade(primary)),
         })
     }
 

@@ -1,6 +1,6 @@
 //! `Writer`: sends a client's write to the primary of its key, and retries until the write has a result.
 //!
-//! Each write has a callback that receives its result. No thread is therefore tied to a write between its
+//! The writes of one client share a callback for their results. No thread is therefore tied to a write between its
 //! attempts, and a slow primary does not delay the writes for other primaries. Writes that need another
 //! attempt are queued for the *retrier*, a thread that runs only while such writes exist.
 //!
@@ -9,9 +9,9 @@
 //! had no effect and has no condition to check again, so it is restarted under a new id.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::{iter, slice};
 
 use foldhash::fast::RandomState;
 use log::debug;
@@ -26,14 +26,13 @@ use crate::protocol::forwarder::WriteForwarder;
 use crate::protocol::limits::{MAX_VALUE, StoreLimits};
 use crate::protocol::placement::Key;
 use crate::protocol::request::{
-    Executed, SentTo, Terms, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+    Executed, SentTo, Terms, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
 use crate::protocol::types::{CALL_TIMEOUT, Mutation};
 use crate::protocol::versions::Value;
 use crate::protocol::wire::has_updates;
 use crate::protocol::write_queue::WriteQueue;
-use crate::rpc::batcher::OnReply;
-use crate::rpc::batcher::SendMode;
+use crate::rpc::batcher::{Group, Recipient, SendMode};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
@@ -42,11 +41,65 @@ use crate::sys::{Instant, Mutex, thread};
 /// The result of a write, as its caller receives it.
 pub(crate) type Written = Result<Executed, StoreError>;
 
-/// The callback that receives the result of a write. It may run on any thread and must not block.
-type OnDone = Box<dyn FnOnce(Written) + Send>;
+/// The callback that receives the results of some writes. It may run on any thread and must not block.
+type OnDone = Box<dyn FnOnce(Vec<Written>) + Send>;
 
-/// A write that has no result yet, together with its callback.
-pub(crate) type OpenWrite = (WriteRequest, OnDone);
+/// A write that has no result yet, and its position among the writes of its caller.
+pub(crate) struct OpenWrite {
+    request: WriteRequest,
+    caller: Arc<Caller>,
+    index: usize,
+}
+
+/// Collects the results of writes that were opened together, and passes them on when the last write is dropped. A
+/// write that is dropped without a result has an unknown outcome, because an earlier attempt may have run.
+struct Caller {
+    writer: Arc<Writer>,
+    /// The lock is held only to store a result.
+    results: Mutex<(Vec<Option<Written>>, Option<OnDone>)>,
+}
+
+impl Caller {
+    fn end(&self, index: usize, result: Written) {
+        self.results.lock().0[index] = Some(result);
+    }
+}
+
+impl Group<WriteRequest, WriteReply> for Caller {
+    /// Either ends the write or queues it for the retrier.
+    fn on_reply(
+        self: Arc<Self>,
+        index: usize,
+        mut request: WriteRequest,
+        reply: Option<WriteReply>,
+    ) {
+        match reply.and_then(WriteReply::into_result) {
+            Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
+                request.restart(WriteId::UNASSIGNED);
+            }
+            Some(result) => return self.end(index, result),
+            // Without a reply, the write may already have run. Retrying is still safe, because the
+            // primary recognizes the write's id.
+            None => (),
+        }
+        let caller = self.clone();
+        self.writer.retry_later(OpenWrite {
+            request,
+            caller,
+            index,
+        });
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        let (results, on_done) = std::mem::take(&mut *self.results.lock());
+        let or_unknown = |result: Option<Written>| result.unwrap_or_else(outcome_unknown);
+        if let Some(on_done) = on_done {
+            on_done(results.into_iter().map(or_unknown).collect());
+        }
+    }
+}
 
 /// Accepts the writes of this node's clients. It is shared between threads.
 pub(crate) struct Writer {
@@ -87,15 +140,15 @@ impl Writer {
             guard: guard.clone(),
             limits,
             inbox: inbox.clone(),
-            forwarded: WriteQueue::new(forwarder),
+            forwarded: WriteQueue::of_node(forwarder),
             retry_queue: Mutex::default(),
             ids: WriteIds::default(),
         })
     }
 
-    /// Creates the request for a client's write, with a new id and a deadline that is `CALL_TIMEOUT` away.
+    /// Creates the request for a client's write, whose deadline is `CALL_TIMEOUT` away. It gets its id with its batch.
     pub fn request(&self, mutation: Mutation) -> WriteRequest {
-        WriteRequest::new(mutation, self.ids.next(), CALL_TIMEOUT)
+        WriteRequest::new(mutation, WriteId::UNASSIGNED, CALL_TIMEOUT)
     }
 
     /// Creates the request for a client's write that has these terms.
@@ -138,52 +191,77 @@ impl Writer {
         requests: Vec<WriteRequest>,
     ) -> Result<Vec<Written>, StoreError> {
         self.check_writes(&requests)?;
-        let mut results = vec![None; requests.len()];
         // The last write of a repeated key starts only after all other writes have a result. Otherwise the
         // retry of an earlier write could overtake it, and the key would end up with the wrong value.
         let deferred_indexes = last_writes_of_repeated_keys(&requests);
-        let (deferred, immediate): (Vec<_>, Vec<_>) = requests
-            .into_iter()
-            .enumerate()
-            .partition(|(index, _)| deferred_indexes.contains(index));
-        self.send_and_wait(immediate, &mut results);
-        self.send_and_wait(deferred, &mut results);
-        // A result is missing only if its callback was dropped without being called. That write may have run.
-        let results = results
-            .into_iter()
-            .map(|result| result.unwrap_or_else(outcome_unknown));
-        Ok(results.collect())
+        if deferred_indexes.is_empty() {
+            return Ok(self.send_and_wait(requests));
+        }
+        let (mut immediate, mut deferred) = (Vec::new(), Vec::new());
+        let is_deferred: Vec<bool> = (0..requests.len())
+            .map(|index| deferred_indexes.contains(&index))
+            .collect();
+        for (request, is_deferred) in requests.into_iter().zip(&is_deferred) {
+            if *is_deferred {
+                deferred.push(request)
+            } else {
+                immediate.push(request)
+            }
+        }
+        let mut immediate = self.send_and_wait(immediate).into_iter();
+        let mut deferred = self.send_and_wait(deferred).into_iter();
+        let next_result = |is_deferred| {
+            if is_deferred {
+                deferred.next()
+            } else {
+                immediate.next()
+            }
+        };
+        Ok(is_deferred.into_iter().filter_map(next_result).collect())
     }
 
-    /// Starts the writes and blocks until they have ended. Each write comes with the index at which its result
-    /// is stored in `results`.
-    fn send_and_wait(
-        self: &Arc<Self>,
-        requests: Vec<(usize, WriteRequest)>,
-        results: &mut [Option<Written>],
-    ) {
-        if requests.is_empty() {
-            return;
-        }
-        let collector = Collector::with_capacity(requests.len());
-        let indexes: Vec<usize> = requests.iter().map(|(index, _)| *index).collect();
-        let mut writes = Vec::with_capacity(requests.len());
-        for (_, request) in requests {
-            let slot = collector.add_slot();
-            let on_done: OnDone = Box::new(move |result| slot.fill(Some(result)));
-            writes.push((request, on_done));
-        }
+    /// Starts the writes, and blocks until they have ended.
+    fn send_and_wait(self: &Arc<Self>, requests: Vec<WriteRequest>) -> Vec<Written> {
+        let collector = Collector::with_capacity(1);
+        let slot = collector.add_slot();
+        let writes = self.open(requests.into_iter(), |results| slot.fill(Some(results)));
         self.send(writes, SendMode::MayBlock);
-        for (index, result) in indexes.into_iter().zip(collector.wait()) {
-            results[index] = result;
-        }
+        collector
+            .wait()
+            .swap_remove(0)
+            .expect("a caller always gets its results")
     }
 
-    /// Starts a write that has passed [`check_writes`](Writer::check_writes). May block for one call to the primary.
+    /// Opens and sends a single write. May block for one call to the primary.
+    pub fn start_write(
+        self: &Arc<Self>,
+        request: WriteRequest,
+        on_done: impl FnOnce(Written) + Send + 'static,
+    ) {
+        let write = self.open(iter::once(request), |mut results| {
+            on_done(results.swap_remove(0))
+        });
+        self.send(write, SendMode::MayBlock);
+    }
+
+    /// Prepares writes for [`send`](Writer::send). They must have passed [`check_writes`](Writer::check_writes).
     ///
-    /// The write's callback runs at the latest when the deadline has passed and the last attempt has ended.
-    pub fn start_write(self: &Arc<Self>, write: OpenWrite) {
-        self.send(vec![write], SendMode::MayBlock);
+    /// `on_done` gets their results in order, at the latest when their deadlines have passed and their last attempts
+    /// have ended. It may run on any thread, and must not block.
+    pub fn open(
+        self: &Arc<Self>,
+        requests: impl ExactSizeIterator<Item = WriteRequest>,
+        on_done: impl FnOnce(Vec<Written>) + Send + 'static,
+    ) -> impl ExactSizeIterator<Item = OpenWrite> {
+        let caller = Arc::new(Caller {
+            writer: self.clone(),
+            results: Mutex::new((vec![None; requests.len()], Some(Box::new(on_done)))),
+        });
+        requests.enumerate().map(move |(index, request)| OpenWrite {
+            request,
+            caller: caller.clone(),
+            index,
+        })
     }
 
     /// Checks that this node can accept the writes of one call.
@@ -213,67 +291,53 @@ impl Writer {
 
     /// Sends one attempt of each write to the key's primary, which may be this node. A write whose attempt
     /// brings no result is queued for the retrier.
-    pub fn send(self: &Arc<Self>, writes: Vec<OpenWrite>, mode: SendMode) {
+    pub fn send(
+        self: &Arc<Self>,
+        writes: impl ExactSizeIterator<Item = OpenWrite>,
+        mode: SendMode,
+    ) {
         // The primary is looked up again for every attempt, so that a retry follows a failover.
         let routing = self.view.routing().clone();
         let (mut local, mut remote) = (Vec::new(), Vec::new());
-        for (mut request, on_done) in writes {
+        let count = writes.len();
+        for mut write in writes {
+            let request = &mut write.request;
             let primary = routing.primary(Key::new(&request.key));
             let Some(primary) = primary.filter(|primary| routing.may_forward_to(primary)) else {
-                self.retry_later((request, on_done));
+                self.retry_later(write);
                 continue;
             };
             // An older primary would fail the whole batch, and would then be taken for a process that has
             // exited. A newer primary checks the other members itself.
             if request.update.is_some() && !routing.supports(primary, Feature::Updates) {
                 match self.view.require(Feature::Updates) {
-                    Ok(()) => self.retry_later((request, on_done)),
+                    Ok(()) => self.retry_later(write),
                     Err(refusal) => {
                         request.is_retry |= request.sent_to != SentTo::Nobody;
-                        on_done(Err(request.refusal_of_attempt(refusal)));
+                        write
+                            .caller
+                            .end(write.index, Err(request.refusal_of_attempt(refusal)));
                     }
                 }
                 continue;
             }
-            let mut attempt = request.attempt(SentTo::Primary(primary.clone()));
-            if has_updates(slice::from_ref(&attempt))
-                && !routing.supports(primary, Feature::Updates)
+            request.address(SentTo::Primary(primary.clone()));
+            if has_updates(slice::from_ref(request)) && !routing.supports(primary, Feature::Updates)
             {
-                attempt.approximate();
+                request.approximate();
             }
-            let on_reply = self.on_reply((request, on_done));
-            if primary.location == *self.view.node.location() {
-                local.push((attempt, on_reply));
-            } else {
-                remote.push((attempt, on_reply));
-            }
+            let is_local = primary.location == *self.view.node.location();
+            let attempts = if is_local { &mut local } else { &mut remote };
+            attempts.reserve_exact(count - attempts.len());
+            attempts.push((write.request, Recipient::Group(write.caller, write.index)));
         }
         if local.is_empty() {
             self.forwarded.start(remote, mode);
             return;
         }
         // This thread may execute the local writes, so the others must not wait for it.
-        if !remote.is_empty() {
-            self.forwarded.start(remote, SendMode::Background);
-        }
+        self.forwarded.start(remote, SendMode::Background);
         self.inbox.start(local, mode);
-    }
-
-    /// Returns the callback for the reply to an attempt, which either ends the write or queues it for the retrier.
-    fn on_reply(self: &Arc<Self>, (mut request, on_done): OpenWrite) -> OnReply<WriteReply> {
-        let writer = self.clone();
-        Box::new(move |reply| {
-            // Without a reply, the write may already have run. Retrying is still safe, because the
-            // primary recognizes the write's id.
-            match reply.and_then(WriteReply::into_result) {
-                Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
-                    request.restart(writer.ids.next());
-                    writer.retry_later((request, on_done));
-                }
-                Some(result) => on_done(result),
-                None => writer.retry_later((request, on_done)),
-            }
-        })
     }
 
     /// Queues a write for the retrier, and starts the retrier if it is not running.
@@ -291,10 +355,8 @@ impl Writer {
         let thread = thread::Builder::new().name("retrier".into());
         if thread.spawn(move || writer.run_retrier()).is_err() {
             // Without a retrier the queued writes would never get a result, so they all end here.
-            let writes = self.retry_queue.lock().take().unwrap_or_default();
-            for (_, on_done) in writes {
-                on_done(outcome_unknown());
-            }
+            let writes = self.retry_queue.lock().take();
+            drop(writes);
         }
     }
 
@@ -307,16 +369,11 @@ impl Writer {
             };
             let now = Instant::now();
             let is_stopped = self.view.is_stopped();
-            // An earlier attempt may have run, so a write that is out of time cannot be reported as failed.
-            let overdue =
-                writes.extract_if(.., |(request, _)| now >= request.deadline || is_stopped);
-            for (_, on_done) in overdue {
-                on_done(outcome_unknown());
-            }
+            writes.retain(|write| now < write.request.deadline && !is_stopped);
             self.view.retries.fetch_add(writes.len() as u64, Relaxed);
             // There is only one retrier. If it made a call itself, one slow primary would delay the retries
             // for all other primaries.
-            self.send(writes, SendMode::Background);
+            self.send(writes.into_iter(), SendMode::Background);
         }
     }
 
@@ -349,7 +406,7 @@ fn last_writes_of_repeated_keys(requests: &[WriteRequest]) -> BTreeSet<usize> {
 }
 
 /// Returns the error for a write that got no result in time, and that may or may not have taken effect.
-pub(crate) fn outcome_unknown() -> Written {
+fn outcome_unknown() -> Written {
     Err(RefusalKind::OutcomeUnknown.because(format!(
         "the replicas of the key {NOT_IN_TIME}; the write {MAY_HAVE_TAKEN_EFFECT}"
     )))
