@@ -177,10 +177,15 @@ impl<N: Clone + Ord + Display> HashRing<N> {
 
     /// Returns the node that owns the keys at `point`, or `None` if the ring is empty.
     pub fn owner_at(&self, point: u32) -> Option<&N> {
+        Some(&self.nodes[self.owner_index_at(point)?].id)
+    }
+
+    /// Returns the position of the owner of `point` among the sorted nodes.
+    pub(crate) fn owner_index_at(&self, point: u32) -> Option<usize> {
         // The lookup never has to wrap around, because a ring always has far points. It has at least 30
         // labels, and in practice their hashes are never all below 2^20.
         let next = self.entries.get(self.arc_at(point))?;
-        Some(&self.nodes[node_of(*next)].id)
+        Some(node_of(*next))
     }
 
     /// Returns the preference list of `key`. It has every node once, in the order in which the nodes

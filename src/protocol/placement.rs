@@ -174,7 +174,7 @@ impl Placement {
 
     /// Returns the primary of `key`, which is its first replica, or None if the placement is empty.
     pub fn primary(&self, key: Key<'_>) -> Option<&ProcessId> {
-        self.member_at(self.primary_location(key)?)
+        Some(&self.members[self.ring.owner_index_at(key.point)?])
     }
 
     /// Returns the location of the primary of `key`, or None if the placement is empty.
@@ -189,7 +189,9 @@ impl Placement {
 
     /// Returns true if the process is the primary of `key`.
     pub fn is_primary(&self, node: &ProcessId, key: Key<'_>) -> bool {
-        self.primary_location(key) == Some(&node.location) && self.contains(node)
+        self.primary(key).is_some_and(|primary| {
+            primary.generation == node.generation && primary.location == node.location
+        })
     }
 
     /// Returns the replicas of `key`, starting with the primary. `replicas` is the replication factor.

@@ -137,7 +137,11 @@ impl EventLoop {
             return;
         }
         let service = self.service.clone();
-        let mut calls = Calls::new(&service.store);
+        let writes = |Job(_, need): &Job| match need {
+            Need::Write(writes) => writes.len(),
+            _ => 0,
+        };
+        let mut calls = Calls::new(&service.store, jobs.iter().map(writes).sum());
         for Job(guest, need) in jobs {
             let mailbox = self.mailbox.clone();
             match need {

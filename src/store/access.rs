@@ -60,11 +60,12 @@ pub(crate) struct Calls<'a> {
 }
 
 impl<'a> Calls<'a> {
-    pub fn new(store: &'a Store) -> Calls<'a> {
+    /// Starts a collection with room for this many writes.
+    pub fn new(store: &'a Store, writes: usize) -> Calls<'a> {
         Calls {
             store,
             reads: Vec::new(),
-            writes: Vec::new(),
+            writes: Vec::with_capacity(writes),
         }
     }
 

@@ -179,13 +179,17 @@ impl TInputProtocol for Arguments<'_> {
     }
 
     fn read_field_begin(&mut self) -> thrift::Result<TFieldIdentifier> {
-        let field = self.head(|input| input.read_field_begin())?;
-        if field.field_type != TType::Stop
+        let (field_type, id) = self.head(read_field_header)?;
+        if field_type != TType::Stop
             && let Some(open) = self.open.last_mut()
         {
-            (open.types, open.left) = ([field.field_type; 2], 1);
+            (open.types, open.left) = ([field_type; 2], 1);
         }
-        Ok(field)
+        Ok(TFieldIdentifier {
+            name: None,
+            field_type,
+            id,
+        })
     }
 
     fn read_list_begin(&mut self) -> thrift::Result<TListIdentifier> {
@@ -206,6 +210,13 @@ impl TInputProtocol for Arguments<'_> {
         self.begin(types, map.size, 2)?;
         Ok(map)
     }
+}
+
+/// Returns the type and the id of the next field. Passing the whole identifier on would take longer than reading it.
+#[inline]
+fn read_field_header(input: &mut Input) -> thrift::Result<(TType, Option<i16>)> {
+    let field = input.read_field_begin()?;
+    Ok((field.field_type, field.id))
 }
 
 fn invalid(message: String) -> thrift::Error {

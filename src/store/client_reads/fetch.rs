@@ -172,7 +172,8 @@ impl Fetcher {
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
     /// has expired, or if absent members may hold the key's real entry.
     fn is_final_answer(&self, key: Key<'_>, entry: Option<&Entry>) -> bool {
-        let has_expired = entry.is_some_and(|entry| entry.has_expired(self.view.node.time()));
+        let expiry = entry.and_then(Entry::expires_at);
+        let has_expired = expiry.is_some_and(|time| time <= self.view.node.time());
         !has_expired && self.guard.hidden.check_entry(key, entry).is_ok()
     }
 

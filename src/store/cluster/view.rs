@@ -109,7 +109,7 @@ impl View {
         // contact, so in this order an isolation that ends between the two checks cannot be missed.
         self.node.has_contact()
             && self.storage.disk().failure().is_none()
-            && self.clock_ms() < self.quorum_until.load(Relaxed)
+            && self.is_confirmed()
             && self.node.isolations() == routing.isolations()
             && self.node.generation() == routing.me().generation
     }
@@ -121,8 +121,14 @@ impl View {
         if routing.is_agreed() {
             self.agreement.has_lease(routing.me())
         } else {
-            self.clock_ms() < self.quorum_until.load(Relaxed)
+            self.is_confirmed()
         }
+    }
+
+    /// Returns true if this node has the confirmations that it needs. Reads the clock only if it needs any.
+    fn is_confirmed(&self) -> bool {
+        let until = self.quorum_until.load(Relaxed);
+        until == u64::MAX || self.clock_ms() < until
     }
 
     /// Sets the time, on [`clock_ms`](View::clock_ms), until which confirmations allow this node to serve.

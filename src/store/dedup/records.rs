@@ -34,7 +34,7 @@ pub(super) const MAX_RECORDS: usize = 1 << 16;
 
 /// The writes of one call have consecutive ids. This many of them are kept together, so that only the first one
 /// misses the processor's caches.
-pub(super) const RUN: u64 = 4;
+pub(super) const RUN: u64 = 8;
 
 /// The number of records in one buffer.
 const SEGMENT: u64 = 1024;

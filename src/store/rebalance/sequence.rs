@@ -3,7 +3,7 @@
 //! A write is *committed* once all replicas have the same final result, which is either the written entry or
 //! its rollback. Until then the write is *pending*, and replicas must not return it to readers.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 
 use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::next_version;
@@ -26,15 +26,15 @@ pub struct WriteSequence {
 struct Numbers {
     /// The highest sequence number assigned so far.
     last: i64,
-    /// The sequence numbers of the pending writes.
-    pending: BTreeSet<i64>,
+    /// The sequence numbers of the pending writes, in ascending order. Most writes commit in that order too.
+    pending: VecDeque<i64>,
     /// The number of threads that are waiting for a write to commit.
     waiting: usize,
 }
 
 impl Numbers {
     fn first_pending(&self) -> i64 {
-        let first = self.pending.first().copied();
+        let first = self.pending.front().copied();
         first.unwrap_or(self.last + 1)
     }
 }
@@ -71,7 +71,7 @@ impl WriteSequence {
         let mut numbers = self.numbers.lock();
         numbers.last += 1;
         let number = numbers.last;
-        numbers.pending.insert(number);
+        numbers.pending.push_back(number);
         number
     }
 
@@ -79,7 +79,8 @@ impl WriteSequence {
     /// A write that is dropped before it is replicated must be marked too, or its number would stay pending.
     pub fn commit(&self, number: i64) {
         let mut numbers = self.numbers.lock();
-        let was_pending = numbers.pending.remove(&number);
+        let position = numbers.pending.binary_search(&number);
+        let was_pending = position.is_ok_and(|at| numbers.pending.remove(at).is_some());
         debug_assert!(was_pending, "a write must be committed only once");
         if numbers.waiting > 0 {
             self.committed.notify_all();
@@ -97,7 +98,7 @@ impl WriteSequence {
     pub fn wait_until_committed(&self, number: i64, deadline: impl Into<Instant>) -> bool {
         let mut numbers = self.numbers.lock();
         numbers.waiting += 1;
-        let is_pending = |numbers: &mut Numbers| numbers.pending.contains(&number);
+        let is_pending = |numbers: &mut Numbers| numbers.pending.binary_search(&number).is_ok();
         let is_committed = wait_while(&self.committed, &mut numbers, deadline.into(), is_pending);
         numbers.waiting -= 1;
         is_committed

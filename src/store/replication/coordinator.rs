@@ -219,6 +219,7 @@ impl Coordinator {
         executions: &mut Vec<Execution>,
         replies: &mut [WriteReply],
     ) {
+        let (time, now_ms) = (self.view.node.time(), self.view.clock_ms());
         for mut execution in std::mem::take(executions) {
             let routing = self.view.routing();
             if !routing.coordinates(execution.writes.ticket()) {
@@ -230,8 +231,15 @@ impl Coordinator {
             }
             // The coordinator does not send writes to itself, so it must check its own table for a newer
             // version. Otherwise it could commit a dead primary's write whose rollback is in that table.
-            let own_version = self.storage.table.version(execution.writes.key());
-            let own_version = own_version.unwrap_or_default();
+            // A plain put commits in any case, and can have skipped a write only during a rebalance.
+            let mut own_version = 0;
+            if !execution.writes.are_plain_puts() || !routing.is_settled() {
+                own_version = self
+                    .storage
+                    .table
+                    .version(execution.writes.key())
+                    .unwrap_or(0);
+            }
             execution.writes.on_own(own_version);
             execution.drop_id_if_skipped(&self.dedup);
 
@@ -247,13 +255,13 @@ impl Coordinator {
                 executions.extend(repeated);
             } else if !(is_replicated && may_commit && self.view.is_current(&routing)) {
                 executions.push(execution);
-            } else if execution.writes.restart_ttl(self.view.node.time()) {
+            } else if execution.writes.restart_ttl(time) {
                 let writes = &execution.writes;
                 self.dedup
                     .record_sums(&writes.writes()[0].sums, writes.version());
                 executions.push(execution);
             } else {
-                self.commit(execution, own_version, replies);
+                self.commit(execution, own_version, now_ms, replies);
             }
         }
     }
@@ -267,8 +275,14 @@ impl Coordinator {
     }
 
     /// Commits the writes of one key. Applies them to this node's table, caches their results, fills in their
-    /// replies and unlocks the key. `own_version` is the version that the table had before the commit.
-    fn commit(&self, execution: Execution, own_version: i64, replies: &mut [WriteReply]) {
+    /// replies and unlocks the key. `own_version` is the table's version before the commit, if that matters.
+    fn commit(
+        &self,
+        execution: Execution,
+        own_version: i64,
+        now_ms: u64,
+        replies: &mut [WriteReply],
+    ) {
         let writes = &execution.writes;
         let key = writes.key();
         // Writes go to legacy nodes before they are replicated, so a rollback must also cancel the write
@@ -294,12 +308,13 @@ impl Coordinator {
         self.storage.hints.on_committed(key.bytes);
         // The results are cached while the key is still locked, so that the next attempt of a write finds
         // its result and is not executed again.
-        let now = self.view.clock_ms();
         // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
         let all = writes.writes().iter();
         let requests = all.flat_map(|write| write.ids().map(move |id| (id, write)));
         for (nth, (id, write)) in requests.enumerate() {
-            self.dedup.recent.record(id, key.point, write.outcome, now);
+            self.dedup
+                .recent
+                .record(id, key.point, write.outcome, now_ms);
             if let Some(&index) = execution.indexes.get(nth)
                 && let Some(reply) = replies.get_mut(index)
             {

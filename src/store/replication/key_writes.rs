@@ -246,6 +246,17 @@ impl KeyWrites {
         }
     }
 
+    /// Returns true for new writes that do not depend on the entry that they replace.
+    pub(super) fn are_plain_puts(&self) -> bool {
+        matches!(
+            self.state,
+            State::Writing {
+                is_conditional: false,
+                ..
+            }
+        ) && self.writes[0].replaces.is_none()
+    }
+
     /// Returns true if one of these new writes has a value that is new or longer than the previous value.
     pub(super) fn need_memory(&self) -> bool {
         let State::Writing { before, .. } = &self.state else {

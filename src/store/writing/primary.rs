@@ -129,13 +129,18 @@ impl Primary {
             // later, a node that was paused and replaced in between could resume with versions that are
             // larger than the versions of its successor's writes.
             now: self.view.node.time(),
+            has_read_own_table: false,
             used_bytes: self.storage.table.usage(),
             returns: self.view.routing().returns(),
             was_serving: self.view.routing().is_serving(),
         };
         self.deduplicate(&mut keys, &mut batch);
+        let routing = self.view.routing().clone();
         let keys = self.begin_writes(primary, keys, &mut batch);
-        let executions = self.prepare(keys, &mut batch);
+        let (keys, latest) = self.read_latest_entries(keys);
+        // Without a rebalance, the primary of a key also serves its reads.
+        batch.has_read_own_table = routing.is_settled() && self.view.is_latest(&routing);
+        let executions = self.prepare(keys, latest, &mut batch);
         self.coordinator.replicate(executions, batch.replies);
         batch.deferred
     }
@@ -255,13 +260,13 @@ impl Primary {
         tickets
     }
 
-    /// Reads the latest entry of each key, and turns the requests into writes that are ready for replication.
+    /// Turns the requests into writes that are ready for replication. `latest` has the latest entry of each key.
     fn prepare(
         &self,
         ticketed: Vec<TicketedKey<'_>>,
+        mut latest: Vec<Option<Entry>>,
         batch: &mut WriteBatch<'_>,
     ) -> Vec<Execution> {
-        let (ticketed, mut latest) = self.read_latest_entries(ticketed);
         let keys: Vec<Key<'_>> = ticketed.iter().map(|(locked, _)| locked.key).collect();
         let has_deletion = ticketed
             .iter()

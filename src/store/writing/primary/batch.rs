@@ -22,6 +22,8 @@ pub(super) struct WriteBatch<'a> {
     pub returns: u64,
     /// Whether this node was serving before it asked its peers for the results of earlier attempts.
     pub was_serving: bool,
+    /// True if the latest entries of all keys are known to have come from this node's table.
+    pub has_read_own_table: bool,
 }
 
 /// A locked key, and the requests for that key that are still to be executed.

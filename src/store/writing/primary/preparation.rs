@@ -106,15 +106,15 @@ impl Primary {
     ) -> KeyWrites {
         // The table may hold a newer entry than the read returned, such as another coordinator's pending
         // write. The new versions must exceed that entry too, or the table would ignore them.
-        let own_version = self.storage.table.version(locked.key).unwrap_or_default();
-        let mut version = before
-            .as_ref()
-            .map_or(0, |entry| entry.version)
-            .max(own_version);
+        // A plain put need not search the table twice, because a write that has arrived since the read is concurrent.
+        let first = &batch.requests[locked.indexes[0]];
+        let mut version = before.as_ref().map_or(0, |entry| entry.version);
+        if !batch.has_read_own_table || first.depends_on_value() {
+            version = version.max(self.storage.table.version(locked.key).unwrap_or(0));
+        }
         // A conditional write, an update or a deletion names the version that it replaces, so that the
         // replicas treat any write in between as skipped. A plain put skips nothing, because a write that this
         // node has missed can count as having happened just before the put.
-        let first = &batch.requests[locked.indexes[0]];
         let replaces = first.depends_on_value().then_some(version);
         // An expired value counts as absent, so a deletion does not report it. A rollback still restores it,
         // because a write that this node has missed may have renewed it.
