@@ -1,5 +1,7 @@
 //! `WriteQueue`: combines the writes that different threads make for the same primary into batches.
 
+use std::time::Duration;
+
 use super::placement::ProcessId;
 use super::request::{SentTo, WriteId, WriteIds, WriteReply, WriteRequest};
 use crate::base::location::Location;
@@ -10,6 +12,9 @@ const MAX_BATCH: usize = 256 * 1024;
 
 /// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 64;
+
+/// The longest time for which a busy node waits for more writes to join a batch.
+const MAX_PAUSE: Duration = Duration::from_millis(1);
 
 /// One attempt of a write, and the recipient of its reply.
 pub(crate) type Attempt = (WriteRequest, Recipient<WriteRequest, WriteReply>);
@@ -40,9 +45,9 @@ impl WriteQueue {
         WriteQueue { calls }
     }
 
-    /// Creates a queue for a node, which never continues in the child of a `fork()`.
+    /// Creates a queue for the writes of a node's clients.
     pub fn of_node(destination: impl Destination) -> WriteQueue {
-        let calls = WriteQueue::new(destination).calls.ignoring_forks();
+        let calls = WriteQueue::new(destination).calls.for_node(MAX_PAUSE);
         WriteQueue { calls }
     }
 

@@ -2,13 +2,20 @@
 //! commit.
 //!
 //! Each peer has a queue. If no call to the peer is in flight, the thread that submits an item makes
-//! the call immediately. Otherwise the item joins the next batch. No timer is involved, so batches grow
+//! the call immediately. Otherwise the item joins the next batch. Batches therefore grow
 //! as a peer gets busier.
 //!
 //! If items are waiting when a call finishes, a *sender* thread makes the next calls. A sender is
 //! started on demand, and exits after it has been idle for a while. A call can be slow, for example
 //! because the peer is waiting for a node that hangs. Threads that submit items then make further calls
 //! in parallel, and another sender takes over from them.
+//!
+//! The batchers of a node serve unrelated clients, and do two more things:
+//!
+//! * While items are waiting, an *overseer* thread lets them overtake a slow call even if no further item arrives.
+//! * Between two small batches of many clients, a sender may pause for a fraction of the last call's time. The clients
+//!   that it has just answered then catch the next batch instead of the one after it. Fewer calls mean fewer
+//!   hand-overs between threads at every node, and fewer syncs.
 //!
 //! Replies are delivered on the thread that made the call, so a thread that submits an item does not
 //! have to wait for the reply. The length of a queue is bounded by the number of requests that are in
@@ -21,8 +28,10 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
@@ -39,6 +48,13 @@ const MAX_WAIT: Duration = Duration::from_millis(20);
 /// A batch of more than this many bytes may take long to send, so the replies to the previous batch are
 /// delivered first.
 const LARGE_BATCH: usize = 16 * 1024;
+
+/// A sender pauses only if this many items were in its last call or are waiting. With fewer items the peer is not
+/// busy, and with more the batches are large enough.
+const WORTH_A_PAUSE: Range<usize> = 8..64;
+
+/// The time of the last call divided by the time of the pause.
+const PAUSE_DIVISOR: u32 = 6;
 
 /// How long a sender waits for work before it exits.
 const MAX_IDLE: Duration = Duration::from_secs(1);
@@ -101,9 +117,19 @@ impl<Q, A> Clone for Batcher<Q, A> {
     }
 }
 
+/// Who uses a batcher.
+#[derive(Clone, Copy)]
+enum User {
+    /// The threads of the process with this id.
+    Process(u32),
+    /// A node. It cannot continue in the child of a `fork()`, which saves the system call that detects one.
+    Node { max_pause: Duration },
+}
+
 struct Shared<Q, A> {
-    /// The process whose threads use the queues, or None if no child of a `fork()` uses the batcher.
-    process: Option<u32>,
+    user: User,
+    /// Changes only while `queues` is locked, or if the overseer cannot be started.
+    has_overseer: AtomicBool,
     call: Arc<Call<Q, A>>,
     max_wait: Duration,
     max_size: usize,
@@ -147,7 +173,8 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         call: impl Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync + 'static,
     ) -> Batcher<Q, A> {
         Batcher(Arc::new(ArcSwap::from_pointee(Shared {
-            process: Some(process::id()),
+            user: User::Process(process::id()),
+            has_overseer: AtomicBool::new(false),
             call: Arc::new(call),
             max_wait,
             max_size,
@@ -155,22 +182,21 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         })))
     }
 
-    /// Makes a new batcher skip the system call that detects a `fork()`. This suits a node, which cannot continue in
-    /// a child process anyway.
-    pub(crate) fn ignoring_forks(self) -> Batcher<Q, A> {
-        self.0.store(self.0.load().for_process(None));
+    /// Turns a new batcher into a node's batcher, whose senders pause for at most `max_pause`.
+    pub(crate) fn for_node(self, max_pause: Duration) -> Batcher<Q, A> {
+        self.0
+            .store(self.0.load().for_user(User::Node { max_pause }));
         self
     }
 
     /// Returns the shared state of the current process, and recreates it after a `fork()`.
     fn shared(&self) -> Guard<Arc<Shared<Q, A>>> {
         let shared = self.0.load();
-        let process = shared.process.map(|_| process::id());
-        if shared.process == process {
+        if !matches!(shared.user, User::Process(id) if id != process::id()) {
             return shared;
         }
-        self.0
-            .compare_and_swap(&shared, shared.for_process(process));
+        let own = shared.for_user(User::Process(process::id()));
+        self.0.compare_and_swap(&shared, own);
         self.0.load()
     }
 
@@ -265,9 +291,10 @@ fn deliver<Q, A>(replies: Option<Replies<Q, A>>) {
 
 impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     /// Returns the same settings with empty queues.
-    fn for_process(&self, process: Option<u32>) -> Arc<Shared<Q, A>> {
+    fn for_user(&self, user: User) -> Arc<Shared<Q, A>> {
         Arc::new(Shared {
-            process,
+            user,
+            has_overseer: AtomicBool::new(false),
             call: self.call.clone(),
             queues: Mutex::default(),
             ..*self
@@ -277,11 +304,12 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     /// Adds items to the queues of their peers. Returns the peers whose queues were idle or held up by
     /// a slow call. The caller must make sure that the next call to each of them is made.
     fn enqueue(
-        &self,
+        self: &Arc<Self>,
         items: impl Iterator<Item = (Location, Q, Recipient<Q, A>)>,
     ) -> Vec<Location> {
         let now = Instant::now();
         let (mut queues, mut idle) = (self.queues.lock(), Vec::new());
+        let mut must_wait = false;
         for (to, item, recipient) in items {
             let queue = match queues.get_mut(&to) {
                 Some(queue) => queue,
@@ -292,9 +320,45 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             if queue.busy_since.is_none_or(is_held_up) {
                 queue.busy_since = Some(now);
                 idle.push(to);
+            } else {
+                must_wait |= queue.busy_since != Some(now);
+            }
+        }
+        if must_wait
+            && matches!(self.user, User::Node { .. })
+            && !self.has_overseer.swap(true, Relaxed)
+        {
+            drop(queues);
+            let (shared, thread) = (self.clone(), thread::Builder::new().name("overseer".into()));
+            if thread.spawn(move || shared.run_overseer()).is_err() {
+                self.has_overseer.store(false, Relaxed);
             }
         }
         idle
+    }
+
+    /// Starts further calls for the items that slow calls hold up, until no call is in flight.
+    fn run_overseer(self: &Arc<Self>) {
+        loop {
+            thread::sleep(self.max_wait);
+            let (mut queues, mut held_up) = (self.queues.lock(), Vec::new());
+            if queues.values().all(|queue| queue.busy_since.is_none()) {
+                return self.has_overseer.store(false, Relaxed);
+            }
+            for (peer, queue) in queues.iter_mut() {
+                let is_slow = queue
+                    .busy_since
+                    .is_some_and(|since| since.elapsed() > self.max_wait);
+                // Full messages keep their turns. On a slow link, they would all time out if they were sent at once.
+                let sizes = queue.waiting.iter().map(|(item, _)| item.size());
+                if is_slow && (1..self.max_size / 2).contains(&sizes.sum()) {
+                    queue.busy_since = Some(Instant::now());
+                    held_up.push(peer.clone());
+                }
+            }
+            drop(queues);
+            held_up.iter().for_each(|peer| self.hand_over(peer));
+        }
     }
 
     /// Makes the next call of a busy queue, and delivers the replies to the previous call while it is
@@ -380,9 +444,28 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     /// Makes calls until the queue is idle.
     fn make_calls(&self, peer: &Location, sender: Option<&mpsc::Sender<()>>) {
         let mut replies = self.call_next(peer, None, sender);
-        while replies.is_some() {
+        while let Some(((items, _), _)) = &replies {
+            let pause = self.pause_after(peer, items.len());
+            if !pause.is_zero() {
+                deliver(replies.take());
+                thread::sleep(pause);
+            }
             replies = self.call_next(peer, replies, sender);
         }
+    }
+
+    /// Returns how long to pause after a call with this many items has ended.
+    fn pause_after(&self, peer: &Location, items: usize) -> Duration {
+        if let User::Node { max_pause } = self.user
+            && let Some(queue) = self.queues.lock().get(peer)
+            && let Some(since) = queue.busy_since
+            // If nothing has arrived during the call, its items may all have come from one client.
+            && !queue.waiting.is_empty()
+            && WORTH_A_PAUSE.contains(&(items + queue.waiting.len()))
+        {
+            return max_pause.min(since.elapsed() / PAUSE_DIVISOR);
+        }
+        Duration::ZERO
     }
 
     /// Runs a sender thread.

@@ -258,7 +258,7 @@ fn queues_and_senders_end_when_nothing_is_to_do() {
 fn a_child_does_not_wait_for_the_queues_that_its_parent_has_locked() {
     let (batcher, ..) = gated(LONG);
     let shared = batcher.shared();
-    let parent = shared.for_process(Some(process::id() + 1));
+    let parent = shared.for_user(User::Process(process::id() + 1));
     batcher.0.store(parent.clone());
     let _held = parent.queues.lock();
     assert!(batcher.shared().queues.try_lock().is_some());

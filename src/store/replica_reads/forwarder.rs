@@ -4,6 +4,7 @@
 //! limit, so the replica may answer only the first keys of a call. The remaining keys are then sent again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use log::debug;
 
@@ -78,7 +79,7 @@ impl ReadForwarder {
                 Err(e) => on_failed_call(&node, replica, requests, &e),
             };
         ReadForwarder {
-            calls: Batcher::new(MAX_BATCH, call).ignoring_forks(),
+            calls: Batcher::new(MAX_BATCH, call).for_node(Duration::ZERO),
         }
     }
 
