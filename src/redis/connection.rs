@@ -1,8 +1,7 @@
 //! `Connection`: moves bytes between a socket and its session, and enforces the limits on size and time.
 
 use std::sync::Arc;
-
-use log::debug;
+use std::time::Duration;
 
 use super::batch::{Need, TURN_BYTES, Thread};
 use super::client::{Client, Service};
@@ -20,13 +19,16 @@ use crate::sys::Instant;
 /// whole pipeline before they read. If the server stopped reading at once, each side would wait for the other.
 const MAX_BACKLOG: usize = 64 * 1024 * 1024;
 
+/// A connection counts as active for this long after bytes have arrived.
+const ACTIVE_TIME: Duration = Duration::from_secs(1);
+
 /// What a connection waits for after a turn.
 pub(super) enum Next {
     /// An event of its socket, or this deadline.
     Event(Instant),
     /// Only the turns of the other connections.
     Turn,
-    Need(Need),
+    /// Nothing. Any further turn ends in the same way.
     Close,
 }
 
@@ -60,7 +62,7 @@ impl Connection {
     /// Prepares a connection that has just been accepted. Returns None if that fails. May read the TLS files.
     pub fn open(accepted: Accepted, service: &Arc<Service>) -> Option<Connection> {
         let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
-        let stream = PolledStream::new(&accepted);
+        let stream = PolledStream::new(&accepted, ACTIVE_TIME);
         let stream = stream
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
@@ -80,17 +82,36 @@ impl Connection {
         })
     }
 
-    /// Does a limited amount of work, and never blocks. `scratch` is a buffer for reading.
-    pub fn take_turn(&mut self, scratch: &mut [u8]) -> Next {
-        let next = match self.awaited {
+    /// Begins a turn: receives and handles a limited amount, and never blocks. If it returns a need, the turn is
+    /// over. `scratch` is a buffer for reading.
+    pub fn begin_turn(&mut self, scratch: &mut [u8]) -> Option<Need> {
+        let need = match self.awaited {
             Some((Awaited::Handshake, _)) => self.shake_hands(),
-            Some((Awaited::End, deadline)) => Ok(self.linger(scratch, deadline)),
-            _ => self.serve(scratch),
+            Some((Awaited::End, deadline)) => {
+                let has_ended = matches!(self.stream.read(scratch), Ok(Some(0)) | Err(_));
+                self.has_all_input = has_ended || Instant::now() >= deadline;
+                Ok(None)
+            }
+            _ => self.handle_requests(scratch),
         };
-        next.unwrap_or_else(|closing| {
-            self.fail(&closing);
+        need.map_err(|closing| self.fail(&closing)).ok()?
+    }
+
+    /// Ends a turn: sends a limited amount, and never blocks.
+    pub fn end_turn(&mut self) -> Next {
+        let Some((Awaited::Handshake | Awaited::End, deadline)) = self.awaited else {
+            return self.send_replies().unwrap_or_else(|closing| {
+                self.fail(&closing);
+                Next::Turn
+            });
+        };
+        if self.has_all_input {
+            Next::Close
+        } else if self.stream.is_readable() {
             Next::Turn
-        })
+        } else {
+            Next::Event(deadline)
+        }
     }
 
     /// Meets a need on this thread. Blocks.
@@ -102,6 +123,33 @@ impl Connection {
         }
     }
 
+    /// Returns true if the connection waits only for requests, and will probably get some soon.
+    pub fn expects_requests(&self) -> bool {
+        matches!(
+            self.awaited,
+            Some((Awaited::Request | Awaited::RestOfRequest, _))
+        ) && self.session.client.is_authenticated
+            && self.received.elapsed() < ACTIVE_TIME
+    }
+
+    /// Takes turns on this thread for as long as the connection [expects requests](Connection::expects_requests) and
+    /// `may_continue` returns true. Blocks.
+    pub fn take_turns(&mut self, may_continue: impl Fn() -> bool) {
+        let (mut scratch, mut must_wait) = (vec![0; TURN_BYTES], true);
+        while may_continue() {
+            self.stream.let_next_read_block(must_wait);
+            if let Some(need) = self.begin_turn(&mut scratch) {
+                self.work(need);
+            }
+            must_wait = match self.end_turn() {
+                Next::Turn => false,
+                Next::Event(_) if self.expects_requests() => true,
+                Next::Event(_) | Next::Close => break,
+            };
+        }
+        self.stream.let_next_read_block(false);
+    }
+
     /// Logs why the connection has failed, and begins to close it.
     pub fn fail(&mut self, closing: &Closing) {
         self.accepted
@@ -111,36 +159,29 @@ impl Connection {
         self.awaited = Some((Awaited::End, Instant::now() + LINGER));
     }
 
-    fn shake_hands(&mut self) -> Result<Next, Closing> {
+    fn shake_hands(&mut self) -> Result<Option<Need>, Closing> {
         self.stream.flush()?;
         if !self.stream.is_handshaking() {
             self.awaited = Some(first_request(&self.accepted.server.limits));
-            return Ok(Next::Turn);
+            return Ok(None);
         }
-        let event = self.wait_for(Awaited::Handshake)?;
-        Ok(match self.stream.receive_encrypted()? {
-            None => event,
-            Some(0) => Next::Close,
-            Some(_) => Next::Need(Need::Worker),
-        })
+        self.wait_for(Awaited::Handshake)?;
+        match self.stream.receive_encrypted()? {
+            Some(1..) => return Ok(Some(Need::Worker)),
+            Some(0) => self.has_all_input = true,
+            None => (),
+        }
+        Ok(None)
     }
 
-    fn linger(&mut self, scratch: &mut [u8], deadline: Instant) -> Next {
-        match self.stream.read(scratch) {
-            _ if Instant::now() >= deadline => Next::Close,
-            Ok(None) => Next::Event(deadline),
-            Ok(Some(1..)) => Next::Turn,
-            Ok(Some(0)) | Err(_) => Next::Close,
-        }
-    }
-
-    fn serve(&mut self, scratch: &mut [u8]) -> Result<Next, Closing> {
+    fn handle_requests(&mut self, scratch: &mut [u8]) -> Result<Option<Need>, Closing> {
         if !self.session.is_busy() && self.wants_input() {
             self.receive(scratch)?;
         }
-        if let Some(need) = self.session.advance(&mut self.input, Thread::EventLoop) {
-            return Ok(Next::Need(need));
-        }
+        Ok(self.session.advance(&mut self.input, Thread::EventLoop))
+    }
+
+    fn send_replies(&mut self) -> Result<Next, Closing> {
         // The replies to requests that have arrived together are sent together.
         if !self.can_handle_request() {
             self.send()?;
@@ -152,8 +193,7 @@ impl Connection {
         let event = if !self.stream.is_writable() {
             self.wait_for(Awaited::Reading(BUFFER))?
         } else if self.has_all_input || self.session.end.is_some() {
-            self.session.end.take().transpose()?;
-            debug!("{} has closed its connection", self.accepted.peer);
+            self.session.end.replace(Ok(())).transpose()?;
             return Ok(Next::Close);
         } else if self.input.len() > 0 {
             self.wait_for(Awaited::RestOfRequest)?
@@ -187,6 +227,11 @@ impl Connection {
             self.has_all_input = count == 0;
             self.input.append(&scratch[..count]);
             self.received = Instant::now();
+            // Even an empty line, which has no reply, shows that the client is not idle.
+            if self.session.client.is_authenticated {
+                self.awaited
+                    .take_if(|(awaited, _)| *awaited == Awaited::Request);
+            }
         }
         Ok(())
     }

@@ -1,17 +1,23 @@
 //! `EventLoop`: serves many connections in one thread, and hands their reads and writes to the store together.
 //!
-//! In each *pass*, the loop collects the events of its sockets and its messages, gives every connection that is
-//! ready one turn, and then starts all the calls that those connections need. The busier the node is, the more calls
-//! share a message to another node or a sync of the disk. No timer is involved.
+//! In each *pass*, the loop collects its events and messages, and lets every connection that is ready handle requests.
+//! It then starts all the calls that those connections need, and sends the replies of the others. The busier the node
+//! is, the more calls share a message to another node or a sync of the disk.
 //!
 //! The loop never waits for anything but events. A connection that needs the store travels with its call, and returns
 //! in a message. A connection that needs to block or to compute for long travels to a worker in the same way.
+//!
+//! Those hand-overs take longer than a command does, and a few connections make no batches that would pay for them.
+//! While only a few connections are active, the loop therefore *lends* each to a worker, which takes the same turns
+//! and waits for the store and the socket itself.
 
-use std::collections::BTreeMap;
-use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use std::{io, mem};
+
+use log::debug;
 
 use super::batch::{Answer, Need, TURN_BYTES};
 use super::client::Service;
@@ -21,68 +27,104 @@ use super::workers::Workers;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::access::Calls;
-use crate::sys::{Event, Instant};
+use crate::sys::{Event, Instant, thread};
 
 /// How often the deadlines of all connections are checked.
-pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// For how long the loop counts as crowded after two connections were busy at the same time.
-const CROWDED_TIME: Duration = Duration::from_millis(10);
+/// The loop lends its connections unless more than this many are active between two sweeps.
+const FEW: usize = 8;
 
-/// A connection, and its position among the loop's seats.
-pub(super) struct Guest {
-    token: usize,
+/// A connection that belongs to a loop.
+pub(super) struct Served {
     connection: Box<Connection>,
+    /// The position of its slot.
+    token: usize,
+    /// The sweep up to which it has been counted as active.
+    counted_until: Option<Instant>,
 }
-
-/// A connection that waits for something other than its client.
-pub(super) struct Job(Guest, Need);
 
 pub(super) enum Message {
     Accepted(Box<Connection>),
-    Answered(Guest, Answer),
+    Answered(Served, Answer),
     /// The store cannot meet the need without blocking.
-    Unanswered(Job),
-    Worked(Guest),
+    Unanswered(Served, Need),
+    Worked(Served),
+    /// A lent connection comes back.
+    Returned(Served),
     Stop,
 }
 
-enum Seat {
+/// What a worker does.
+enum Job {
+    Meet(Served, Need),
+    Borrow(Served),
+}
+
+enum Slot {
     Free,
     /// The connection waits for an event, or for this deadline.
-    Waiting(Guest, Instant),
-    /// The connection is ready or has a need. This event has arrived since its last turn.
+    Waiting(Served, Instant),
+    /// The connection is ready or on its travels. This event has arrived since its last turn.
     Busy(Option<Event>),
 }
 
-pub(super) struct EventLoop {
+struct EventLoop {
     service: Arc<Service>,
     mailbox: Arc<Mailbox<Message>>,
-    workers: Arc<Workers>,
-    seats: Vec<Seat>,
+    workers: Arc<Workers<Job>>,
+    slots: Vec<Slot>,
     free_tokens: Vec<usize>,
-    /// The number of seats that are busy.
-    busy: usize,
-    ready: Vec<Guest>,
-    /// The connections that pause, by the end of the pause and their token.
-    paused: BTreeMap<(Instant, usize), Guest>,
+    ready: Vec<Served>,
     next_sweep: Instant,
-    crowded_until: Instant,
+    /// The number of connections that have been active since the last sweep, including the `lent` connections.
+    active: usize,
+    lent: usize,
+    /// True while there are more than [`FEW`]. The workers then return their connections.
+    is_crowded: Arc<AtomicBool>,
     is_stopped: bool,
-    /// The buffer into which all connections read, so that an idle connection needs none.
-    scratch: Vec<u8>,
+}
+
+/// Starts an event loop, which runs until it gets [`Message::Stop`].
+pub(super) fn start(service: &Arc<Service>) -> io::Result<Arc<Mailbox<Message>>> {
+    let (mailbox, is_crowded) = (Arc::new(Mailbox::new()?), Arc::new(AtomicBool::new(false)));
+    let home = mailbox.clone();
+    let event_loop = EventLoop {
+        service: service.clone(),
+        mailbox: mailbox.clone(),
+        is_crowded: is_crowded.clone(),
+        workers: Workers::new(move |job: Job| home.post(job.run(&is_crowded))),
+        slots: Vec::new(),
+        free_tokens: Vec::new(),
+        ready: Vec::new(),
+        next_sweep: Instant::now(),
+        active: 0,
+        lent: 0,
+        is_stopped: false,
+    };
+    thread::Builder::new()
+        .name("redis loop".into())
+        .spawn(move || event_loop.run())?;
+    Ok(mailbox)
 }
 
 impl Job {
-    /// Meets the need on this thread, and returns the message that brings the connection back. Blocks.
-    pub fn run(self) -> Message {
-        let Job(mut guest, need) = self;
-        guest.guarded(|connection| connection.work(need));
-        Message::Worked(guest)
+    /// Does the job, and returns the message that brings the connection back. Blocks.
+    fn run(self, is_crowded: &AtomicBool) -> Message {
+        match self {
+            Job::Meet(mut served, need) => {
+                served.guarded(|connection| connection.work(need));
+                Message::Worked(served)
+            }
+            Job::Borrow(mut served) => {
+                served.guarded(|connection| connection.take_turns(|| !is_crowded.load(Relaxed)));
+                Message::Returned(served)
+            }
+        }
     }
 }
 
-impl Guest {
+impl Served {
     /// Runs `step`. If that panics, only this connection fails.
     fn guarded<T>(&mut self, step: impl FnOnce(&mut Connection) -> T) -> Option<T> {
         let result = catch_unwind(AssertUnwindSafe(|| step(&mut self.connection)));
@@ -95,113 +137,121 @@ impl Guest {
 }
 
 impl EventLoop {
-    pub fn new(service: &Arc<Service>, mailbox: &Arc<Mailbox<Message>>) -> EventLoop {
-        EventLoop {
-            service: service.clone(),
-            mailbox: mailbox.clone(),
-            workers: Arc::default(),
-            seats: Vec::new(),
-            free_tokens: Vec::new(),
-            busy: 0,
-            ready: Vec::new(),
-            paused: BTreeMap::new(),
-            next_sweep: Instant::now(),
-            crowded_until: Instant::now(),
-            is_stopped: false,
-            scratch: vec![0; TURN_BYTES],
-        }
-    }
-
-    /// Serves the connections until one has a need while all others are idle, and returns that job. Returns None when
-    /// the loop is stopped.
-    pub fn run(&mut self) -> Option<Job> {
+    fn run(mut self) {
+        // All connections read into this buffer, so that an idle connection needs none.
+        let mut scratch = vec![0; TURN_BYTES];
         while !self.is_stopped {
-            let mut jobs = Vec::new();
-            for guest in mem::take(&mut self.ready) {
-                jobs.extend(self.give_turn(guest));
+            let (mut needs, mut answered) = (Vec::new(), Vec::new());
+            for mut served in mem::take(&mut self.ready) {
+                match self.begin_turn(&mut served, &mut scratch) {
+                    Some(need) => needs.push((served, need)),
+                    None => answered.push(served),
+                }
             }
-            if self.busy > 1 {
-                self.crowded_until = Instant::now() + CROWDED_TIME;
-            } else if !jobs.is_empty() && Instant::now() >= self.crowded_until {
-                return jobs.pop();
+            if !needs.is_empty() {
+                self.start_calls(needs);
             }
-            self.start(jobs);
+            for served in answered {
+                self.end_turn(served);
+            }
             self.wait();
         }
-        None
     }
 
-    /// Starts the jobs without blocking.
-    pub fn start(&mut self, jobs: Vec<Job>) {
-        if jobs.is_empty() {
-            return;
+    fn begin_turn(&mut self, served: &mut Served, scratch: &mut [u8]) -> Option<Need> {
+        if served.counted_until.replace(self.next_sweep) != Some(self.next_sweep) {
+            self.active += 1;
+            self.is_crowded.fetch_or(self.active > FEW, Relaxed);
         }
+        if let Slot::Busy(event) = &mut self.slots[served.token]
+            && let Some(event) = event.take()
+        {
+            served.connection.stream.on_event(event);
+        }
+        served.guarded(|connection| connection.begin_turn(scratch))?
+    }
+
+    fn start_calls(&mut self, needs: Vec<(Served, Need)>) {
         let service = self.service.clone();
-        let writes = |Job(_, need): &Job| match need {
+        let writes = |(_, need): &(Served, Need)| match need {
             Need::Write(writes) => writes.len(),
             _ => 0,
         };
-        let mut calls = Calls::new(&service.store, jobs.iter().map(writes).sum());
-        for Job(guest, need) in jobs {
+        let mut calls = Calls::new(&service.store, needs.iter().map(writes).sum());
+        for (served, need) in needs {
             let mailbox = self.mailbox.clone();
             match need {
                 Need::Read(keys, deadline) => calls.read(keys, move |entries| {
                     mailbox.post(match entries {
-                        Ok(entries) => Message::Answered(guest, Answer::Read(Ok(entries))),
-                        Err(keys) => Message::Unanswered(Job(guest, Need::Read(keys, deadline))),
+                        Ok(entries) => Message::Answered(served, Answer::Read(Ok(entries))),
+                        Err(keys) => Message::Unanswered(served, Need::Read(keys, deadline)),
                     });
                 }),
                 Need::Write(writes) if service.store.accepts_at_once(&writes) => {
                     calls.write(writes, move |results| {
-                        mailbox.post(Message::Answered(guest, Answer::Written(results)));
+                        mailbox.post(Message::Answered(served, Answer::Written(results)));
                     });
                 }
-                Need::Pause(time) => {
-                    self.paused
-                        .insert((Instant::now() + time, guest.token), guest);
+                Need::Write(_) | Need::Pause(_) | Need::Worker => {
+                    self.hand_to_worker(Job::Meet(served, need))
                 }
-                Need::Write(_) | Need::Worker => self.hand_to_worker(Job(guest, need)),
             }
         }
         calls.start();
     }
 
-    pub fn on_message(&mut self, message: Message) {
-        match message {
-            Message::Accepted(connection) => self.add(connection),
-            Message::Answered(mut guest, answer) => {
-                guest.guarded(|connection| connection.session.accept(answer));
-                self.ready.push(guest);
+    fn end_turn(&mut self, mut served: Served) {
+        let token = served.token;
+        match served.guarded(Connection::end_turn) {
+            Some(Next::Event(deadline)) => {
+                let may_lend =
+                    !self.is_crowded.load(Relaxed) && served.connection.expects_requests();
+                if may_lend
+                    && self
+                        .mailbox
+                        .poller
+                        .remove(&served.connection.accepted.tcp)
+                        .is_ok()
+                {
+                    self.lent += 1;
+                    self.hand_to_worker(Job::Borrow(served));
+                } else {
+                    self.slots[token] = Slot::Waiting(served, deadline);
+                }
             }
-            Message::Unanswered(job) => self.hand_to_worker(job),
-            Message::Worked(guest) => self.ready.push(guest),
-            Message::Stop => self.is_stopped = true,
+            Some(Next::Turn) => self.ready.push(served),
+            Some(Next::Close) | None => {
+                debug!(
+                    "the connection from {} has ended",
+                    served.connection.accepted.peer
+                );
+                self.slots[token] = Slot::Free;
+                self.free_tokens.push(token);
+            }
         }
     }
 
-    fn give_turn(&mut self, mut guest: Guest) -> Option<Job> {
-        let token = guest.token;
-        if let Seat::Busy(Some(event)) = mem::replace(&mut self.seats[token], Seat::Busy(None)) {
-            guest.connection.stream.on_event(event);
-        }
-        match guest.guarded(|connection| connection.take_turn(&mut self.scratch)) {
-            Some(Next::Event(deadline)) => {
-                self.seats[token] = Seat::Waiting(guest, deadline);
-                self.busy -= 1;
+    fn hand_to_worker(&mut self, job: Job) {
+        match self.workers.run(job) {
+            Ok(()) => (),
+            Err(Job::Meet(mut served, _)) => {
+                let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
+                served.connection.fail(&closing);
+                self.ready.push(served);
             }
-            Some(Next::Turn) => self.ready.push(guest),
-            Some(Next::Need(need)) => return Some(Job(guest, need)),
-            Some(Next::Close) | None => self.free(token),
+            Err(Job::Borrow(served)) => {
+                // This puts off the next attempt until the next sweep.
+                self.is_crowded.store(true, Relaxed);
+                self.on_message(Message::Returned(served));
+            }
         }
-        None
     }
 
     /// Adds to the connections that are ready. Blocks only while there are none.
     fn wait(&mut self) {
         let mut timeout = Duration::ZERO;
         if self.ready.is_empty() && self.mailbox.fall_asleep() {
-            let first_pause = self.paused.keys().next();
-            timeout = first_pause.map_or(self.next_sweep, |(end, _)| *end) - Instant::now();
+            timeout = self.next_sweep - Instant::now();
         }
         let events = self.mailbox.poller.wait(timeout);
         for message in self.mailbox.take() {
@@ -211,68 +261,72 @@ impl EventLoop {
             self.on_event(event);
         }
         let now = Instant::now();
-        while let Some(first) = self.paused.first_entry()
-            && first.key().0 <= now
-        {
-            self.ready.push(first.remove());
-        }
         if now >= self.next_sweep {
             self.sweep(now);
         }
     }
 
-    /// Gives the connections whose deadlines have passed a turn, in which they try their sockets a last time.
+    fn on_message(&mut self, message: Message) {
+        match message {
+            Message::Accepted(connection) => {
+                let token = self.free_tokens.pop().unwrap_or(self.slots.len());
+                if token == self.slots.len() {
+                    self.slots.push(Slot::Free);
+                }
+                self.register(Served {
+                    connection,
+                    token,
+                    counted_until: None,
+                });
+            }
+            Message::Answered(mut served, answer) => {
+                served.guarded(|connection| connection.session.accept(answer));
+                self.ready.push(served);
+            }
+            Message::Unanswered(served, need) => self.hand_to_worker(Job::Meet(served, need)),
+            Message::Worked(served) => self.ready.push(served),
+            Message::Returned(mut served) => {
+                self.lent -= 1;
+                served.counted_until = Some(self.next_sweep);
+                self.register(served);
+            }
+            Message::Stop => self.is_stopped = true,
+        }
+    }
+
+    fn register(&mut self, mut served: Served) {
+        if let Err(e) = self
+            .mailbox
+            .poller
+            .add(&served.connection.accepted.tcp, served.token)
+        {
+            served.connection.fail(&e.into());
+        }
+        self.slots[served.token] = Slot::Busy(None);
+        self.ready.push(served);
+    }
+
+    fn on_event(&mut self, mut event: Event) {
+        match mem::replace(&mut self.slots[event.token], Slot::Free) {
+            Slot::Free => return,
+            Slot::Waiting(served, _) => self.ready.push(served),
+            Slot::Busy(earlier) => event.has_ended |= earlier.is_some_and(|it| it.has_ended),
+        }
+        self.slots[event.token] = Slot::Busy(Some(event));
+    }
+
+    /// Starts to count the active connections anew, and gives a turn to the connections whose deadlines have passed.
     fn sweep(&mut self, now: Instant) {
         self.next_sweep = now + SWEEP_INTERVAL;
-        for token in 0..self.seats.len() {
-            if matches!(self.seats[token], Seat::Waiting(_, deadline) if now >= deadline) {
+        self.is_crowded.store(self.active > FEW, Relaxed);
+        self.active = self.lent;
+        for token in 0..self.slots.len() {
+            if matches!(self.slots[token], Slot::Waiting(_, deadline) if now >= deadline) {
                 self.on_event(Event {
                     token,
                     has_ended: false,
                 });
             }
-        }
-    }
-
-    fn on_event(&mut self, mut event: Event) {
-        match mem::replace(&mut self.seats[event.token], Seat::Free) {
-            Seat::Free => return,
-            Seat::Waiting(guest, _) => {
-                self.ready.push(guest);
-                self.busy += 1;
-            }
-            Seat::Busy(earlier) => event.has_ended |= earlier.is_some_and(|it| it.has_ended),
-        }
-        self.seats[event.token] = Seat::Busy(Some(event));
-    }
-
-    fn add(&mut self, mut connection: Box<Connection>) {
-        let token = self.free_tokens.pop().unwrap_or(self.seats.len());
-        if token == self.seats.len() {
-            self.seats.push(Seat::Free);
-        }
-        if let Err(e) = self.mailbox.poller.add(&connection.accepted.tcp, token) {
-            connection.fail(&e.into());
-        }
-        self.seats[token] = Seat::Busy(None);
-        self.busy += 1;
-        self.ready.push(Guest { token, connection });
-    }
-
-    fn free(&mut self, token: usize) {
-        self.seats[token] = Seat::Free;
-        self.busy -= 1;
-        self.free_tokens.push(token);
-    }
-
-    fn hand_to_worker(&mut self, job: Job) {
-        let Job(Guest { token, connection }, _) = &job;
-        let (server, peer) = (connection.accepted.server.clone(), connection.accepted.peer);
-        let (token, mailbox) = (*token, self.mailbox.clone());
-        if !self.workers.run(move || mailbox.post(job.run())) {
-            let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
-            server.report_closing(peer, &closing);
-            self.free(token);
         }
     }
 }

@@ -8,7 +8,6 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `threads` | Runs an event loop, and spares a lone connection the hand-overs between threads. |
 //! | `event_loop` | Gives many connections their turns, and starts their reads and writes together. |
 //! | `mailbox`, `workers` | Bring messages to an event loop, and run the jobs that may block. |
 //! | `connection` | Reads and writes a socket, and decides when to close it. |
@@ -40,7 +39,6 @@ mod reply;
 pub mod request;
 mod session;
 mod syntax;
-mod threads;
 mod transaction;
 mod workers;
 mod writes;
@@ -118,7 +116,8 @@ impl RedisServer {
             last_client_id: AtomicI64::new(0),
         });
         // The other half of the processors is left to the store.
-        let loops = (0..(processors() / 2).clamp(1, MAX_LOOPS)).map(|_| threads::start(&service));
+        let loops =
+            (0..(processors() / 2).clamp(1, MAX_LOOPS)).map(|_| event_loop::start(&service));
         let loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
         let leaving = shutdown.clone();
         let stop = move || {

@@ -13,55 +13,67 @@ use crate::sys::{Condvar, Mutex, thread};
 const MAX_IDLE: Duration = Duration::from_secs(1);
 
 /// The most workers that wait for a job. Others exit at once, so that a burst of jobs leaves few threads behind.
-const MAX_IDLE_WORKERS: usize = 16;
+const MAX_IDLE_WORKERS: usize = 64;
 
-type Job = Box<dyn FnOnce() + Send>;
-
-#[derive(Default)]
-pub(super) struct Workers {
-    /// The lock is held only to add or take a job.
-    queue: Mutex<Queue>,
+pub(super) struct Workers<J> {
+    work: Box<dyn Fn(J) + Send + Sync>,
+    /// The lock is held only to add or take a job, or to start a thread.
+    queue: Mutex<Queue<J>>,
     added: Condvar,
 }
 
-#[derive(Default)]
-struct Queue {
-    jobs: VecDeque<Job>,
+struct Queue<J> {
+    jobs: VecDeque<J>,
+    /// The workers that are starting or waiting. There are at least as many as jobs.
     idle_workers: usize,
 }
 
-impl Workers {
-    /// Runs `job` on another thread. Returns false, and drops the job, if no thread can be started.
-    pub fn run(self: &Arc<Self>, job: impl FnOnce() + Send + 'static) -> bool {
-        let mut queue = self.queue.lock();
-        if queue.jobs.len() < queue.idle_workers {
-            queue.jobs.push_back(Box::new(job));
-            drop(queue);
-            self.added.notify_one();
-            return true;
-        }
-        drop(queue);
-        let workers = self.clone();
-        let work = move || {
-            job();
-            while let Some(job) = workers.next_job() {
-                job();
-            }
-        };
-        thread::Builder::new()
-            .name("redis worker".into())
-            .spawn(work)
-            .is_ok()
+impl<J: Send + 'static> Workers<J> {
+    pub fn new(work: impl Fn(J) + Send + Sync + 'static) -> Arc<Workers<J>> {
+        Arc::new(Workers {
+            work: Box::new(work),
+            queue: Mutex::new(Queue {
+                jobs: VecDeque::new(),
+                idle_workers: 0,
+            }),
+            added: Condvar::new(),
+        })
     }
 
-    fn next_job(&self) -> Option<Job> {
+    /// Runs `job` on another thread, or returns it if no thread can be started.
+    pub fn run(self: &Arc<Self>, job: J) -> Result<(), J> {
         let mut queue = self.queue.lock();
-        if queue.idle_workers < MAX_IDLE_WORKERS {
+        if queue.jobs.len() == queue.idle_workers {
+            let (workers, thread) = (
+                self.clone(),
+                thread::Builder::new().name("redis worker".into()),
+            );
+            if thread.spawn(move || workers.run_worker()).is_err() {
+                return Err(job);
+            }
             queue.idle_workers += 1;
-            self.added
-                .wait_while_for(&mut queue, |queue| queue.jobs.is_empty(), MAX_IDLE);
-            queue.idle_workers -= 1;
         }
-        queue.jobs.pop_front()
+        queue.jobs.push_back(job);
+        drop(queue);
+        self.added.notify_one();
+        Ok(())
+    }
+
+    fn run_worker(&self) {
+        let mut queue = self.queue.lock();
+        loop {
+            if queue.idle_workers <= MAX_IDLE_WORKERS {
+                self.added
+                    .wait_while_for(&mut queue, |queue| queue.jobs.is_empty(), MAX_IDLE);
+            }
+            queue.idle_workers -= 1;
+            let Some(job) = queue.jobs.pop_front() else {
+                return;
+            };
+            drop(queue);
+            (self.work)(job);
+            queue = self.queue.lock();
+            queue.idle_workers += 1;
+        }
     }
 }

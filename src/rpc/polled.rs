@@ -1,4 +1,4 @@
-//! `PolledStream`: the server's end of a plain or TLS connection, whose reads and writes never block.
+//! `PolledStream`: the server's end of a plain or TLS connection, whose reads and writes need not block.
 //!
 //! A `Poller` reports each change of a socket only once. The stream therefore remembers whether a read or a write
 //! may succeed, and makes no system call otherwise.
@@ -6,6 +6,7 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::ServerConnection;
 
@@ -24,12 +25,14 @@ struct Socket {
     is_readable: bool,
     is_writable: bool,
     has_ended: bool,
+    next_read_blocks: bool,
 }
 
 impl PolledStream {
     /// Prepares the stream of a new connection. May read the TLS files.
-    pub fn new(connection: &Connection) -> io::Result<PolledStream> {
+    pub fn new(connection: &Connection, read_timeout: Duration) -> io::Result<PolledStream> {
         connection.tcp.set_nodelay(true)?;
+        connection.tcp.set_read_timeout(Some(read_timeout))?;
         let mut tls = None;
         if let Some(identity) = &connection.server.identity {
             tls = Some(Box::new(identity.server_side()?));
@@ -39,6 +42,7 @@ impl PolledStream {
             is_readable: true,
             is_writable: true,
             has_ended: false,
+            next_read_blocks: false,
         };
         Ok(PolledStream { socket, tls })
     }
@@ -47,6 +51,13 @@ impl PolledStream {
         self.socket.is_readable = true;
         self.socket.is_writable = true;
         self.socket.has_ended |= event.has_ended;
+    }
+
+    /// Sets whether the next read of the socket waits for bytes, for up to the socket's read timeout. A thread with only
+    /// this stream then needs no poller.
+    pub fn let_next_read_block(&mut self, blocks: bool) {
+        self.socket.next_read_blocks = blocks;
+        self.socket.is_readable |= blocks;
     }
 
     /// Returns false if there is nothing to read before the next event.
@@ -136,7 +147,12 @@ impl Read for Socket {
         if !self.is_readable {
             return Err(ErrorKind::WouldBlock.into());
         }
-        let count = unless_blocked(receive_now(&self.tcp, buffer))?;
+        let read = if std::mem::take(&mut self.next_read_blocks) {
+            (&*self.tcp).read(buffer)
+        } else {
+            receive_now(&self.tcp, buffer)
+        };
+        let count = unless_blocked(read)?;
         // A short read has emptied the socket. But the stream's end may have come in one event with its last bytes.
         self.is_readable = count.is_some_and(|count| count == buffer.len() || self.has_ended);
         count.ok_or(ErrorKind::WouldBlock.into())
@@ -161,7 +177,7 @@ impl Write for Socket {
 
 fn unless_blocked(result: io::Result<usize>) -> io::Result<Option<usize>> {
     match result {
-        Err(e) if e.kind() == ErrorKind::WouldBlock => Ok(None),
+        Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),
         result => result.map(Some),
     }
 }

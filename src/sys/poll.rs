@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use mio::unix::SourceFd;
-use mio::{Events, Interest, Poll, Registry, Token};
+use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use parking_lot::Mutex;
 
 /// The most events that one wait returns.
@@ -23,82 +23,41 @@ pub struct Event {
 }
 
 /// Reports when sockets become readable or writable.
-///
-/// One thread waits for the events. While that thread does something else, it can set an *alarm*, which wakes a
-/// second thread as soon as there is an event.
 pub struct Poller {
-    sockets: Queue,
-    /// Watches `sockets` while the alarm is set.
-    alarm: Queue,
-    waker: mio::Waker,
-}
-
-/// One event queue of the kernel.
-struct Queue {
     registry: Registry,
+    waker: Waker,
     /// Locked by the thread that waits.
     poll: Mutex<(Poll, Events)>,
 }
 
 impl Poller {
     pub fn new() -> io::Result<Poller> {
-        let sockets = Queue::new(MAX_EVENTS)?;
+        let poll = Poll::new()?;
         Ok(Poller {
-            waker: mio::Waker::new(&sockets.registry, WAKER)?,
-            alarm: Queue::new(1)?,
-            sockets,
+            registry: poll.registry().try_clone()?,
+            waker: Waker::new(poll.registry(), WAKER)?,
+            poll: Mutex::new((poll, Events::with_capacity(MAX_EVENTS))),
         })
     }
 
-    /// Reports the events of `stream` under `token`, until the stream is dropped.
+    /// Reports the present state of `stream` under `token`, and then its changes until it is removed or dropped.
     pub fn add(&self, stream: &TcpStream, token: usize) -> io::Result<()> {
         let (source, both) = (stream.as_raw_fd(), Interest::READABLE | Interest::WRITABLE);
-        self.sockets
-            .registry
+        self.registry
             .register(&mut SourceFd(&source), Token(token), both)
     }
 
-    /// Blocks until there are events, [`wake`](Poller::wake) is called or `timeout` has passed.
-    pub fn wait(&self, timeout: Duration) -> Vec<Event> {
-        self.sockets.wait(timeout)
+    pub fn remove(&self, stream: &TcpStream) -> io::Result<()> {
+        self.registry.deregister(&mut SourceFd(&stream.as_raw_fd()))
     }
 
-    /// Ends the present or the next [`wait`](Poller::wait), and sets off the alarm like an event.
+    /// Ends the present or the next [`wait`](Poller::wait).
     pub fn wake(&self) {
         self.waker.wake().expect("the waker's descriptor is open");
     }
 
-    /// Sets the alarm, which must be clear.
-    pub fn set_alarm(&self) -> io::Result<()> {
-        let source = self.sockets.registry.as_raw_fd();
-        self.alarm
-            .registry
-            .register(&mut SourceFd(&source), WAKER, Interest::READABLE)
-    }
-
-    /// Clears the alarm, which must be set.
-    pub fn clear_alarm(&self) {
-        let source = self.sockets.registry.as_raw_fd();
-        let cleared = self.alarm.registry.deregister(&mut SourceFd(&source));
-        cleared.expect("the alarm is set");
-    }
-
-    /// Blocks until the alarm goes off or `timeout` has passed. The events are left for [`wait`](Poller::wait).
-    pub fn wait_for_alarm(&self, timeout: Duration) {
-        self.alarm.wait(timeout);
-    }
-}
-
-impl Queue {
-    fn new(max_events: usize) -> io::Result<Queue> {
-        let poll = Poll::new()?;
-        Ok(Queue {
-            registry: poll.registry().try_clone()?,
-            poll: Mutex::new((poll, Events::with_capacity(max_events))),
-        })
-    }
-
-    fn wait(&self, timeout: Duration) -> Vec<Event> {
+    /// Blocks until there are events or `timeout` has passed.
+    pub fn wait(&self, timeout: Duration) -> Vec<Event> {
         let (poll, events) = &mut *self.poll.lock();
         // Only a signal makes the wait on a valid queue fail.
         if poll.poll(events, Some(timeout)).is_err() {

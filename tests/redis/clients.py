@@ -1,6 +1,7 @@
 """Uses a Redis port through real clients: clients.py PORT plain|django|tls [CERTIFICATES]."""
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import redis
 
@@ -44,6 +45,10 @@ def tls(port: int, directory: str) -> None:
     for _ in range(150):
         pipeline.echo(message)
     assert pipeline.execute() == [message] * 150
+    # This many connections share the threads of the event loops.
+    with ThreadPoolExecutor(24) as threads:
+        counts = threads.map(lambda _: store.pipeline().echo(message).incr("n").execute()[1], range(300))
+    assert sorted(counts) == list(range(1, 301))
 
 
 def django(port: int) -> None:

@@ -10,6 +10,7 @@ use crate::common::isolation::isolated_test;
 use crate::common::network::free_high_port;
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually, skip};
+use crate::crowds::crowd;
 use crate::{REDIS, connect, connect_to, is_installed, long};
 
 /// The commands on the key `K`. A capital letter stands for a random word from [`WORDS`].
@@ -134,6 +135,7 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
         ON_ONE_KEY.to_owned()
     };
     let stores = Stores::start(3, &REDIS);
+    let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[1])];
     for (seed, node) in stores.nodes.iter().enumerate() {
         let (mut ours, mut theirs) = (connect(node), connect_to(port).unwrap());
         let hello = format!("hello {}", 2 + seed % 2);

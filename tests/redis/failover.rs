@@ -7,6 +7,7 @@ use crate::common::checker::workload::Versioned;
 use crate::common::checker::{CallError, KeyValueStore, Workload};
 use crate::common::load::run_for_a_while;
 use crate::common::stores::Stores;
+use crate::crowds::crowd;
 use crate::resp::Resp;
 use crate::{REDIS, connect_to, port_of};
 
@@ -87,6 +88,7 @@ impl KeyValueStore for Client {
 fn the_port_is_linearizable_while_nodes_are_killed() {
     long_test!();
     let mut stores = Stores::start(4, &REDIS);
+    let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[2])];
     let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
     let clients = Cell::new(0);
     let connect = || {

@@ -9,6 +9,7 @@ mod common;
 
 mod clients;
 mod commands;
+mod crowds;
 mod differential;
 mod failover;
 mod resp;

@@ -76,11 +76,9 @@ pub trait Kernel: Sync {
     fn write(&self, socket: SocketId, bytes: &[u8], may_block: bool) -> io::Result<usize>;
     /// Blocks until one of the sockets is readable. Returns whether each socket is readable.
     fn wait_readable(&self, sockets: &[SocketId], timeout: Duration) -> Vec<bool>;
-    /// From now on, adds `token` to the event queue at the address `queue` whenever the socket changes, and wakes
-    /// the threads that wait at that address.
-    fn report_events(&self, socket: SocketId, queue: usize, token: usize);
-    /// Returns true if an event queue is not empty.
-    fn has_events(&self, queue: usize) -> bool;
+    /// Sets the address of an event queue, and the token that is added to it whenever the socket changes. An event
+    /// wakes the threads that wait at that address.
+    fn report_events(&self, socket: SocketId, to: Option<(usize, usize)>);
     /// Empties an event queue. Returns each token, and whether its stream has ended.
     fn take_events(&self, queue: usize) -> Vec<(usize, bool)>;
     /// Shuts down one or both directions of a connection.

@@ -18,7 +18,6 @@ pub enum Poller {
 pub struct Queue {
     kernel: &'static dyn Kernel,
     is_woken: AtomicBool,
-    has_alarm: AtomicBool,
 }
 
 impl Poller {
@@ -29,7 +28,6 @@ impl Poller {
         Ok(Simulated(Box::new(Queue {
             kernel,
             is_woken: AtomicBool::new(false),
-            has_alarm: AtomicBool::new(false),
         })))
     }
 
@@ -37,8 +35,17 @@ impl Poller {
         match (self, stream) {
             (Real(poller), TcpStream::Real(stream)) => poller.add(stream, token)?,
             (Simulated(queue), TcpStream::Simulated(kernel, id)) => {
-                kernel.report_events(*id, queue.address(), token);
+                kernel.report_events(*id, Some((queue.address(), token)));
             }
+            _ => unreachable!("either everything in a process is simulated, or nothing is"),
+        }
+        Ok(())
+    }
+
+    pub fn remove(&self, stream: &TcpStream) -> io::Result<()> {
+        match (self, stream) {
+            (Real(poller), TcpStream::Real(stream)) => poller.remove(stream)?,
+            (_, TcpStream::Simulated(kernel, id)) => kernel.report_events(*id, None),
             _ => unreachable!("either everything in a process is simulated, or nothing is"),
         }
         Ok(())
@@ -49,41 +56,23 @@ impl Poller {
             Real(poller) => return poller.wait(timeout),
             Simulated(queue) => queue,
         };
-        queue.wait_until(timeout, Queue::is_ready);
+        let mut events = queue.kernel.take_events(queue.address());
+        if events.is_empty() && !queue.is_woken.load(Relaxed) {
+            queue.kernel.wait(queue.address(), timeout);
+            events = queue.kernel.take_events(queue.address());
+        }
         queue.is_woken.store(false, Relaxed);
-        let events = queue.kernel.take_events(queue.address()).into_iter();
-        events
-            .map(|(token, has_ended)| Event { token, has_ended })
-            .collect()
+        let convert = |(token, has_ended)| Event { token, has_ended };
+        events.into_iter().map(convert).collect()
     }
 
     pub fn wake(&self) {
         match self {
             Real(poller) => poller.wake(),
-            Simulated(queue) => queue.raise(&queue.is_woken),
-        }
-    }
-
-    pub fn set_alarm(&self) -> io::Result<()> {
-        match self {
-            Real(poller) => poller.set_alarm()?,
-            Simulated(queue) => queue.raise(&queue.has_alarm),
-        }
-        Ok(())
-    }
-
-    pub fn clear_alarm(&self) {
-        match self {
-            Real(poller) => poller.clear_alarm(),
-            Simulated(queue) => queue.has_alarm.store(false, Relaxed),
-        }
-    }
-
-    pub fn wait_for_alarm(&self, timeout: Duration) {
-        let goes_off = |queue: &Queue| queue.has_alarm.load(Relaxed) && queue.is_ready();
-        match self {
-            Real(poller) => poller.wait_for_alarm(timeout),
-            Simulated(queue) => queue.wait_until(timeout, goes_off),
+            Simulated(queue) => {
+                queue.is_woken.store(true, Relaxed);
+                queue.kernel.wake(queue.address(), 1);
+            }
         }
     }
 }
@@ -91,20 +80,5 @@ impl Poller {
 impl Queue {
     fn address(&self) -> usize {
         std::ptr::from_ref(self).addr()
-    }
-
-    fn is_ready(&self) -> bool {
-        self.is_woken.load(Relaxed) || self.kernel.has_events(self.address())
-    }
-
-    fn raise(&self, flag: &AtomicBool) {
-        flag.store(true, Relaxed);
-        self.kernel.wake(self.address(), usize::MAX);
-    }
-
-    fn wait_until(&self, timeout: Duration, is_over: fn(&Queue) -> bool) {
-        let deadline = self.kernel.uptime() + timeout;
-        let left = || deadline.saturating_sub(self.kernel.uptime());
-        while !is_over(self) && self.kernel.wait(self.address(), left()) {}
     }
 }

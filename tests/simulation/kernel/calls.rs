@@ -273,16 +273,11 @@ impl Kernel for SystemCalls {
         sockets.iter().map(|id| network.is_readable(*id)).collect()
     }
 
-    fn report_events(&self, socket: SocketId, queue: usize, token: usize) {
+    fn report_events(&self, socket: SocketId, to: Option<(usize, usize)>) {
         with_network(|network, scheduler| {
-            network.sockets[socket].reports_to = Some((queue, token));
+            network.sockets[socket].reports_to = to;
             network.wake_waiters(scheduler, socket);
         });
-    }
-
-    fn has_events(&self, queue: usize) -> bool {
-        let state = state();
-        state.network.events.contains_key(&(state.process(), queue))
     }
 
     fn take_events(&self, queue: usize) -> Vec<(usize, bool)> {

@@ -31,6 +31,7 @@ mod races;
 mod random;
 mod recalls;
 mod redis;
+mod redis_crowds;
 mod refusals;
 mod relays;
 mod replays;

@@ -1,7 +1,7 @@
 //! Tests the Redis port during failures in the cluster.
 
 #[path = "../../redis/resp.rs"]
-mod resp;
+pub mod resp;
 
 use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::sys::simulated::net::TcpStream;
@@ -12,9 +12,9 @@ use crate::kernel::{Host, Link, address_of, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{next_call, owners};
 
-const OPTIONS: &str = "--redis 0.0.0.0:6379 --redis-unprotected";
+pub const OPTIONS: &str = "--redis 0.0.0.0:6379 --redis-unprotected";
 
-fn connect(host: Host) -> TcpStream {
+pub fn connect(host: Host) -> TcpStream {
     TcpStream::connect_timeout(&(address_of(host), 6379).into(), ms(1_000)).unwrap()
 }
 

@@ -1,0 +1,194 @@
+//! Tests the Redis port with so many active connections that they share the threads of its event loops.
+
+use std::io::{Read, Write};
+use std::net::Shutdown;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use thrifty_p2p::parallel::parallel_map;
+
+use super::redis::resp::{Resp, encode};
+use super::redis::{OPTIONS, connect};
+use crate::cluster::{Cluster, client};
+use crate::kernel::{Host, Link, ms, now, sleep, up_to};
+use crate::run::simulate_seeds;
+use crate::scene::{next_call, owners};
+
+/// More connections than the two event loops of a simulated node lend to workers.
+const CROWD: usize = 24;
+
+/// What late packets and preempted threads can add up to in a command. Each fault here lasts over a second.
+const UNDISTURBED: Duration = Duration::from_millis(400);
+
+fn cluster_of(nodes: Host, seed: u64, more: &str) -> Cluster {
+    let mode = ["continue", "stop"][seed as usize % 2];
+    Cluster::of(nodes, &format!("{OPTIONS} --on-split {mode} {more}"))
+}
+
+/// Runs `task` on `count` threads, each with its number.
+fn together<T: Send>(count: usize, task: impl Fn(usize) -> T + Sync) -> Vec<T> {
+    let results = parallel_map(&Vec::from_iter(0..count), count, |number| task(*number));
+    assert_eq!(results.len(), count);
+    results
+}
+
+/// Runs `trouble` while a crowd at `host` keeps sending `commands`, and checks that none of them fails or waits.
+fn beside_a_crowd(host: Host, commands: &[&str], trouble: impl Fn() + Sync) {
+    let is_over = AtomicBool::new(false);
+    together(CROWD + 1, |number| {
+        if number == CROWD {
+            sleep(ms(300));
+            trouble();
+            return is_over.store(true, Relaxed);
+        }
+        let stream = connect(host);
+        let mut redis = Resp::new(&stream);
+        while !is_over.load(Relaxed) {
+            for command in commands {
+                let (began, reply) = (now(), redis.call(command));
+                let time = now() - began;
+                assert!(
+                    !reply.starts_with('-') && time < UNDISTURBED,
+                    "{command}: {reply} after {time:?}"
+                );
+            }
+            sleep(up_to(200));
+        }
+    });
+}
+
+/// Returns a key whose first two replicas among three nodes are these.
+fn key_at(replicas: [Host; 2]) -> String {
+    let mut keys = (0..).map(|number| format!("key{number}"));
+    keys.find(|key| owners::<3>(key)[..2] == replicas).unwrap()
+}
+
+#[test]
+fn the_commands_of_a_crowd_take_effect_once_and_in_order_although_a_node_is_killed() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let [primary, _, asked] = owners("n");
+        together(CROWD + 1, |number| {
+            if number == CROWD {
+                sleep(up_to(60));
+                return cluster.kill(primary);
+            }
+            let stream = connect(asked);
+            let mut redis = Resp::new(&stream);
+            for round in 0..4 {
+                let commands = "INCR n,INCR #,GET #,PING,WATCH #,MULTI,INCR #,EXEC";
+                let commands = commands.replace('#', &format!("own{number}"));
+                let replies = redis.pipeline(&Vec::from_iter(commands.split(',')));
+                let (odd, even) = (2 * round + 1, 2 * round + 2);
+                let expected = format!(":{odd} \"{odd} +PONG +OK +OK +QUEUED [:{even}]");
+                assert_eq!(replies[1..].join(" "), expected);
+            }
+        });
+        assert_eq!(
+            Resp::new(&connect(asked)).call("GET n"),
+            format!("\"{}", 4 * CROWD)
+        );
+    });
+}
+
+#[test]
+fn commands_that_wait_for_a_failover_delay_no_other_connection() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 2");
+        let (local, remote, stuck) = (key_at([1, 2]), key_at([2, 1]), key_at([3, 1]));
+        let others = [
+            format!("GET {local}"),
+            format!("GET {remote}"),
+            format!("INCR {remote}"),
+        ];
+        beside_a_crowd(1, &others.each_ref().map(String::as_str), || {
+            cluster.stop(3);
+            let commands = [
+                "GET #",
+                "SET # v",
+                "APPEND # v",
+                "WATCH #",
+                "KEYS *",
+                "INFO keyspace",
+            ];
+            together(commands.len(), |number| {
+                let command = commands[number].replace('#', &stuck);
+                let (began, reply) = (now(), Resp::new(&connect(1)).call(&command));
+                assert!(
+                    !reply.starts_with('-') && now() - began > ms(1_000),
+                    "{command}: {reply}"
+                );
+            });
+        });
+    });
+}
+
+#[test]
+fn a_slow_reader_delays_no_other_connection_and_gets_all_its_replies() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(2, seed, "");
+        beside_a_crowd(1, &["INCR n"], || {
+            let (stream, value) = (connect(1), "x".repeat(150_000));
+            let mut requests = encode(&format!("SET k {value}"));
+            requests.extend(encode("GET k").repeat(3));
+            (&stream).write_all(&requests).unwrap();
+            stream.shutdown(Shutdown::Write).unwrap();
+            sleep(ms(2_000));
+            let mut replies = String::new();
+            (&stream).read_to_string(&mut replies).unwrap();
+            assert!(replies == "+OK\r\n".to_owned() + &format!("$150000\r\n{value}\r\n").repeat(3));
+        });
+    });
+}
+
+#[test]
+fn a_write_overtakes_a_slow_call_to_its_primary_although_no_other_write_follows() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let (slow, quick) = (key_at([2, 1]), key_at([2, 3]));
+        client(1).put(quick.as_bytes(), b"").unwrap();
+        // Only the increment travels in this call, which stands for one with a large value.
+        cluster.spoil(
+            &[1],
+            &[2],
+            Link::DelaysCalls("update_as_primary", ms(1_100)),
+        );
+        let streams = [connect(1), connect(1)];
+        together(2, |number| {
+            let mut redis = Resp::new(&streams[number]);
+            if number == 0 {
+                sleep(ms(100));
+                return assert_eq!(redis.call(&format!("INCR {slow}")), ":1");
+            }
+            next_call("update_as_primary");
+            let began = now();
+            assert_eq!(redis.call(&format!("SET {quick} v")), "+OK");
+            assert!(now() - began < UNDISTURBED);
+        });
+    });
+}
+
+#[test]
+fn a_node_that_leaves_answers_every_write_of_a_crowd_that_takes_effect() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let streams = Vec::from_iter((0..CROWD).map(|_| connect(1)));
+        let counts = together(CROWD + 1, |number| {
+            let Some(stream) = streams.get(number) else {
+                sleep(ms(20) + up_to(50));
+                cluster.leave(1);
+                return 0;
+            };
+            let (mut redis, mut count) = (Resp::new(stream), 0);
+            while let Ok(reply) = redis.try_call("INCR n") {
+                assert!(reply.starts_with(':'), "{reply}");
+                count += 1;
+            }
+            count
+        });
+        assert_eq!(
+            client(2).increment(b"n", 0, None).unwrap(),
+            counts.iter().sum::<i64>()
+        );
+    });
+}
