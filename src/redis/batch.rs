@@ -50,12 +50,12 @@ const NOT_EXECUTED: Reply = Reply::error(
     "TRYAGAIN the command was not executed, because an earlier command for its key has failed",
 );
 
-/// The kind of thread that runs a connection's commands.
+/// What a step of a connection may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Thread {
-    /// Other connections wait for this thread, so it must neither block nor compute for long.
-    EventLoop,
-    Worker,
+pub(super) enum Effort {
+    /// Other connections may be waiting for the thread, so it must neither block nor compute for long.
+    Brief,
+    Unlimited,
 }
 
 /// What a connection needs before it can continue.
@@ -150,7 +150,7 @@ impl Batch {
     }
 
     /// Continues until the batch needs something. Returns None once every operation has its reply.
-    pub fn advance(&mut self, store: &Store, thread: Thread) -> Option<Need> {
+    pub fn advance(&mut self, store: &Store, effort: Effort) -> Option<Need> {
         if let Some(pause) = self.pause.take() {
             return Some(Need::Pause(pause));
         }
@@ -161,7 +161,7 @@ impl Batch {
             if let Some(keys) = self.keys_to_read() {
                 return Some(Need::Read(keys, Instant::now() + OPERATION_TIMEOUT));
             }
-            if thread == Thread::EventLoop && self.cost_of_applying() > TURN_BYTES {
+            if effort == Effort::Brief && self.cost_of_applying() > TURN_BYTES {
                 return Some(Need::Worker);
             }
             self.apply_to_entries(store);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::batch::{Need, TURN_BYTES, Thread};
+use super::batch::{Effort, Need, TURN_BYTES};
 use super::client::{Client, Service};
 use super::input::Input;
 use super::output::BUFFER;
@@ -19,8 +19,11 @@ use crate::sys::Instant;
 /// whole pipeline before they read. If the server stopped reading at once, each side would wait for the other.
 const MAX_BACKLOG: usize = 64 * 1024 * 1024;
 
-/// A connection counts as active for this long after bytes have arrived.
-const ACTIVE_TIME: Duration = Duration::from_secs(1);
+/// Further requests are expected for this long after bytes have arrived.
+const EXPECTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How often a thread that waits for the requests of one connection checks its deadline.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a connection waits for after a turn.
 pub(super) enum Next {
@@ -62,7 +65,7 @@ impl Connection {
     /// Prepares a connection that has just been accepted. Returns None if that fails. May read the TLS files.
     pub fn open(accepted: Accepted, service: &Arc<Service>) -> Option<Connection> {
         let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
-        let stream = PolledStream::new(&accepted, ACTIVE_TIME);
+        let stream = PolledStream::new(&accepted, READ_TIMEOUT);
         let stream = stream
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
@@ -82,8 +85,8 @@ impl Connection {
         })
     }
 
-    /// Begins a turn: receives and handles a limited amount, and never blocks. If it returns a need, the turn is
-    /// over. `scratch` is a buffer for reading.
+    /// Begins a turn: receives and handles a limited amount. A need must be met before the connection continues.
+    /// Blocks only if the stream's next read does. `scratch` is a buffer for reading.
     pub fn begin_turn(&mut self, scratch: &mut [u8]) -> Option<Need> {
         let need = match self.awaited {
             Some((Awaited::Handshake, _)) => self.shake_hands(),
@@ -123,19 +126,18 @@ impl Connection {
         }
     }
 
-    /// Returns true if the connection waits only for requests, and will probably get some soon.
+    /// Returns true if the connection waits for nothing but requests, and will probably get some soon.
     pub fn expects_requests(&self) -> bool {
-        matches!(
-            self.awaited,
-            Some((Awaited::Request | Awaited::RestOfRequest, _))
-        ) && self.session.client.is_authenticated
-            && self.received.elapsed() < ACTIVE_TIME
+        !matches!(self.awaited, Some((Awaited::Handshake | Awaited::End, _)))
+            && self.stream.is_writable()
+            && self.session.client.is_authenticated
+            && self.received.elapsed() < EXPECTED_WITHIN
     }
 
     /// Takes turns on this thread for as long as the connection [expects requests](Connection::expects_requests) and
     /// `may_continue` returns true. Blocks.
     pub fn take_turns(&mut self, may_continue: impl Fn() -> bool) {
-        let (mut scratch, mut must_wait) = (vec![0; TURN_BYTES], true);
+        let (mut scratch, mut must_wait) = (vec![0; TURN_BYTES], false);
         while may_continue() {
             self.stream.let_next_read_block(must_wait);
             if let Some(need) = self.begin_turn(&mut scratch) {
@@ -178,7 +180,7 @@ impl Connection {
         if !self.session.is_busy() && self.wants_input() {
             self.receive(scratch)?;
         }
-        Ok(self.session.advance(&mut self.input, Thread::EventLoop))
+        Ok(self.session.advance(&mut self.input, Effort::Brief))
     }
 
     fn send_replies(&mut self) -> Result<Next, Closing> {

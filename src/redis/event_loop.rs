@@ -8,8 +8,8 @@
 //! in a message. A connection that needs to block or to compute for long travels to a worker in the same way.
 //!
 //! Those hand-overs take longer than a command does, and a few connections make no batches that would pay for them.
-//! While only a few connections are active, the loop therefore *lends* each to a worker, which takes the same turns
-//! and waits for the store and the socket itself.
+//! Unless many connections are busy, the loop therefore *lends* some to workers. Such a worker takes the same turns,
+//! but waits for the store and the socket itself.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -32,16 +32,23 @@ use crate::sys::{Event, Instant, thread};
 /// How often the deadlines of all connections are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The loop lends its connections unless more than this many are active between two sweeps.
-const FEW: usize = 8;
+/// A connection is *busy* once it has had this many turns between two sweeps, and while it is lent.
+const BUSY_TURNS: usize = 32;
+
+/// With more busy connections than this, the loop is *crowded* and lends none.
+const MAX_BUSY: usize = 8;
+
+/// While fewer connections than this are lent, the loop also lends connections that are not busy.
+const SPARE_WORKERS: usize = 4;
 
 /// A connection that belongs to a loop.
 pub(super) struct Served {
     connection: Box<Connection>,
     /// The position of its slot.
     token: usize,
-    /// The sweep up to which it has been counted as active.
-    counted_until: Option<Instant>,
+    /// The number of its turns in the interval that ends with the sweep at `counted_until`.
+    turns: usize,
+    counted_until: Instant,
 }
 
 pub(super) enum Message {
@@ -65,8 +72,8 @@ enum Slot {
     Free,
     /// The connection waits for an event, or for this deadline.
     Waiting(Served, Instant),
-    /// The connection is ready or on its travels. This event has arrived since its last turn.
-    Busy(Option<Event>),
+    /// The connection is ready, or is with the store or a worker. This event has arrived since its last turn.
+    Taken(Option<Event>),
 }
 
 struct EventLoop {
@@ -77,10 +84,10 @@ struct EventLoop {
     free_tokens: Vec<usize>,
     ready: Vec<Served>,
     next_sweep: Instant,
-    /// The number of connections that have been active since the last sweep, including the `lent` connections.
-    active: usize,
+    /// The number of connections that have been busy since the last sweep.
+    busy: usize,
     lent: usize,
-    /// True while there are more than [`FEW`]. The workers then return their connections.
+    /// Tells the workers to return their connections.
     is_crowded: Arc<AtomicBool>,
     is_stopped: bool,
 }
@@ -98,7 +105,7 @@ pub(super) fn start(service: &Arc<Service>) -> io::Result<Arc<Mailbox<Message>>>
         free_tokens: Vec::new(),
         ready: Vec::new(),
         next_sweep: Instant::now(),
-        active: 0,
+        busy: 0,
         lent: 0,
         is_stopped: false,
     };
@@ -159,11 +166,14 @@ impl EventLoop {
     }
 
     fn begin_turn(&mut self, served: &mut Served, scratch: &mut [u8]) -> Option<Need> {
-        if served.counted_until.replace(self.next_sweep) != Some(self.next_sweep) {
-            self.active += 1;
-            self.is_crowded.fetch_or(self.active > FEW, Relaxed);
+        if served.counted_until != self.next_sweep {
+            (served.turns, served.counted_until) = (0, self.next_sweep);
         }
-        if let Slot::Busy(event) = &mut self.slots[served.token]
+        served.turns += 1;
+        if served.turns == BUSY_TURNS {
+            self.count_as_busy();
+        }
+        if let Slot::Taken(event) = &mut self.slots[served.token]
             && let Some(event) = event.take()
         {
             served.connection.stream.on_event(event);
@@ -203,22 +213,8 @@ impl EventLoop {
     fn end_turn(&mut self, mut served: Served) {
         let token = served.token;
         match served.guarded(Connection::end_turn) {
-            Some(Next::Event(deadline)) => {
-                let may_lend =
-                    !self.is_crowded.load(Relaxed) && served.connection.expects_requests();
-                if may_lend
-                    && self
-                        .mailbox
-                        .poller
-                        .remove(&served.connection.accepted.tcp)
-                        .is_ok()
-                {
-                    self.lent += 1;
-                    self.hand_to_worker(Job::Borrow(served));
-                } else {
-                    self.slots[token] = Slot::Waiting(served, deadline);
-                }
-            }
+            Some(Next::Event(_) | Next::Turn) if self.should_lend(&served) => self.lend(served),
+            Some(Next::Event(deadline)) => self.slots[token] = Slot::Waiting(served, deadline),
             Some(Next::Turn) => self.ready.push(served),
             Some(Next::Close) | None => {
                 debug!(
@@ -229,6 +225,29 @@ impl EventLoop {
                 self.free_tokens.push(token);
             }
         }
+    }
+
+    fn count_as_busy(&mut self) {
+        self.busy += 1;
+        self.is_crowded.fetch_or(self.busy > MAX_BUSY, Relaxed);
+    }
+
+    fn should_lend(&self, served: &Served) -> bool {
+        !self.is_crowded.load(Relaxed)
+            && (self.lent < SPARE_WORKERS || served.turns >= BUSY_TURNS)
+            && served.connection.expects_requests()
+    }
+
+    fn lend(&mut self, mut served: Served) {
+        if let Err(e) = self.mailbox.poller.remove(&served.connection.accepted.tcp) {
+            served.connection.fail(&e.into());
+            return self.ready.push(served);
+        }
+        self.lent += 1;
+        if served.turns < BUSY_TURNS {
+            self.count_as_busy();
+        }
+        self.hand_to_worker(Job::Borrow(served));
     }
 
     fn hand_to_worker(&mut self, job: Job) {
@@ -276,7 +295,8 @@ impl EventLoop {
                 self.register(Served {
                     connection,
                     token,
-                    counted_until: None,
+                    turns: 0,
+                    counted_until: self.next_sweep,
                 });
             }
             Message::Answered(mut served, answer) => {
@@ -287,7 +307,8 @@ impl EventLoop {
             Message::Worked(served) => self.ready.push(served),
             Message::Returned(mut served) => {
                 self.lent -= 1;
-                served.counted_until = Some(self.next_sweep);
+                // It has been counted already.
+                (served.turns, served.counted_until) = (BUSY_TURNS, self.next_sweep);
                 self.register(served);
             }
             Message::Stop => self.is_stopped = true,
@@ -302,7 +323,7 @@ impl EventLoop {
         {
             served.connection.fail(&e.into());
         }
-        self.slots[served.token] = Slot::Busy(None);
+        self.slots[served.token] = Slot::Taken(None);
         self.ready.push(served);
     }
 
@@ -310,16 +331,16 @@ impl EventLoop {
         match mem::replace(&mut self.slots[event.token], Slot::Free) {
             Slot::Free => return,
             Slot::Waiting(served, _) => self.ready.push(served),
-            Slot::Busy(earlier) => event.has_ended |= earlier.is_some_and(|it| it.has_ended),
+            Slot::Taken(earlier) => event.has_ended |= earlier.is_some_and(|it| it.has_ended),
         }
-        self.slots[event.token] = Slot::Busy(Some(event));
+        self.slots[event.token] = Slot::Taken(Some(event));
     }
 
-    /// Starts to count the active connections anew, and gives a turn to the connections whose deadlines have passed.
+    /// Starts to count the busy connections anew, and gives a turn to the connections whose deadlines have passed.
     fn sweep(&mut self, now: Instant) {
         self.next_sweep = now + SWEEP_INTERVAL;
-        self.is_crowded.store(self.active > FEW, Relaxed);
-        self.active = self.lent;
+        self.is_crowded.store(self.busy > MAX_BUSY, Relaxed);
+        self.busy = self.lent;
         for token in 0..self.slots.len() {
             if matches!(self.slots[token], Slot::Waiting(_, deadline) if now >= deadline) {
                 self.on_event(Event {

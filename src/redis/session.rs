@@ -5,7 +5,7 @@
 
 use std::mem;
 
-use super::batch::{Answer, Batch, Need, TURN_BYTES, Thread};
+use super::batch::{Answer, Batch, Effort, Need, TURN_BYTES};
 use super::client::Client;
 use super::commands::{self, Command, Handler, Verb};
 use super::input::Input;
@@ -84,8 +84,8 @@ impl Session {
     }
 
     /// Handles requests from `input`, up to the end of one batch. Returns what is needed to get there, if anything.
-    pub fn advance(&mut self, input: &mut Input, thread: Thread) -> Option<Need> {
-        if let Some(need) = self.take_requests(input, thread) {
+    pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
+        if let Some(need) = self.take_requests(input, effort) {
             return Some(need);
         }
         if !self.pipeline.commands.is_empty() {
@@ -93,7 +93,7 @@ impl Session {
             self.start(pipeline.operations, Purpose::Pipeline(pipeline.commands));
         }
         let (batch, _) = self.running.as_deref_mut()?;
-        if let Some(need) = batch.advance(&self.client.service.store, thread) {
+        if let Some(need) = batch.advance(&self.client.service.store, effort) {
             return Some(need);
         }
         let (batch, purpose) = *self.running.take()?;
@@ -122,7 +122,7 @@ impl Session {
                 Need::Pause(time) => thread::sleep(time),
                 Need::Worker => (),
             }
-            next = self.advance(input, Thread::Worker);
+            next = self.advance(input, Effort::Unlimited);
         }
     }
 
@@ -131,7 +131,7 @@ impl Session {
     }
 
     /// Answers requests or adds them to the pipeline, until a batch has to run or the connection's turn is over.
-    fn take_requests(&mut self, input: &mut Input, thread: Thread) -> Option<Need> {
+    fn take_requests(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
         let mut bytes = 0;
         while !self.is_busy()
             && self.end.is_none()
@@ -149,10 +149,10 @@ impl Session {
                 }
             };
             let is_large = length > TURN_BYTES || input.word_count() > MAX_BATCH;
-            if is_large && thread == Thread::EventLoop {
+            if is_large && effort == Effort::Brief {
                 return Some(Need::Worker);
             }
-            let handled = self.handle(&input.words(), thread);
+            let handled = self.handle(&input.words(), effort);
             match handled {
                 Handled::Taken => input.consume(length),
                 Handled::AfterPipeline => break,
@@ -183,7 +183,7 @@ impl Session {
         )));
     }
 
-    fn handle(&mut self, words: &[&[u8]], thread: Thread) -> Handled {
+    fn handle(&mut self, words: &[&[u8]], effort: Effort) -> Handled {
         let [name, arguments @ ..] = words else {
             return Handled::Taken;
         };
@@ -210,7 +210,7 @@ impl Session {
             return Handled::AfterPipeline;
         }
         let is_slow = command.is_slow() || (command.name == "exec" && self.transaction.is_slow());
-        if is_slow && thread == Thread::EventLoop {
+        if is_slow && effort == Effort::Brief {
             return Handled::NeedsWorker;
         }
         if let Ok(Some(reply)) | Err(reply) = self.execute(command, arguments) {

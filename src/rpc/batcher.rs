@@ -12,7 +12,7 @@
 //!
 //! The batchers of a node serve unrelated clients, and do two more things:
 //!
-//! * While items are waiting, an *overseer* thread lets them overtake a slow call even if no further item arrives.
+//! * An *overseer* thread lets less than half a batch overtake a slow call, even if no further item arrives.
 //! * Between two small batches of many clients, a sender may pause for a fraction of the last call's time. The clients
 //!   that it has just answered then catch the next batch instead of the one after it. Fewer calls mean fewer
 //!   hand-overs between threads at every node, and fewer syncs.

@@ -79,10 +79,7 @@ impl<'a> Calls<'a> {
         for key in &keys {
             let (key, slot) = (Key::new(key), entries.add_slot());
             match fetcher.direct_route(key) {
-                ReadRoute::Local => {
-                    let with_date = |entry| fetcher.with_expiry_date(entry);
-                    slot.fill(fetcher.entry_at_hand(key).map(|entry| entry.map(with_date)));
-                }
+                ReadRoute::Local => slot.fill(fetcher.dated_entry_at_hand(key)),
                 ReadRoute::Remote(placement_id, replica) => {
                     let on_answer = |answer| slot.fill(answer);
                     self.reads

@@ -12,12 +12,13 @@ use crate::common::certificates::{Certificates, with};
 use crate::common::{NodeProcess, SOON, anonymous_kilobytes, eventually};
 use crate::{connect, long, port_of, start};
 
-/// Keeps so many connections active that the node's event loops lend none to a worker, until the result is dropped.
+/// Keeps so many connections busy that the node's event loops lend none to a worker, until the result is dropped.
 pub fn crowd(node: &NodeProcess) -> Sender<()> {
-    let mut clients = Vec::from_iter((0..80).map(|_| connect(node)));
+    let loops = (thread::available_parallelism().unwrap().get() / 2).clamp(1, 8);
+    let mut clients = Vec::from_iter((0..9 * loops).map(|_| connect(node)));
     let (keep, kept) = mpsc::channel();
     thread::spawn(move || {
-        while kept.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout) {
+        while kept.recv_timeout(Duration::from_millis(8)) == Err(RecvTimeoutError::Timeout) {
             clients.retain_mut(|client| client.try_call("PING").is_ok());
         }
     });

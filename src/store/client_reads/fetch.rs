@@ -22,6 +22,9 @@ use crate::store::storage::Storage;
 use crate::store::writing::expiry::Expiry;
 use crate::sys::{Instant, thread};
 
+/// The longest value that is copied for a caller who must not wait, in bytes.
+const MAX_QUICK_COPY: usize = 4096;
+
 /// Answers the reads of this node's clients. Shared between threads.
 pub(crate) struct Fetcher {
     view: Arc<View>,
@@ -116,6 +119,21 @@ impl Fetcher {
         }
         log_found(key.bytes, entry.as_ref());
         Some(entry)
+    }
+
+    /// Like [`entry_at_hand`](Fetcher::entry_at_hand), but the expiry is a date. Returns None if the conversion would
+    /// have to copy a long value, which happens after the wall clock has been set.
+    pub fn dated_entry_at_hand(&self, key: Key<'_>) -> Answer {
+        let entry = self.entry_at_hand(key)?;
+        if let Some(entry) = &entry
+            && entry.value_len() > MAX_QUICK_COPY
+            && entry
+                .expires_at()
+                .is_some_and(|time| self.view.node.date_of(time) != time)
+        {
+            return None;
+        }
+        Some(entry.map(|entry| self.with_expiry_date(entry)))
     }
 
     /// Forwards a read to another replica. `route` consists of the id of the read placement and the replica.
@@ -258,7 +276,7 @@ impl Fetcher {
     }
 
     /// Converts the expiry time of an entry from cluster time to the wall-clock date that a client expects.
-    pub fn with_expiry_date(&self, mut entry: Entry) -> Entry {
+    fn with_expiry_date(&self, mut entry: Entry) -> Entry {
         let date = entry.expires_at().map(|time| self.view.node.date_of(time));
         if date != entry.expires_at() {
             entry.value = entry.value.map(|value| value.until(date));

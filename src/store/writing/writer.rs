@@ -322,6 +322,7 @@ impl Writer {
                 continue;
             }
             request.address(SentTo::Primary(primary.clone()));
+            // Later attempts stay approximate too, which promises no less than this attempt does.
             if has_updates(slice::from_ref(request)) && !routing.supports(primary, Feature::Updates)
             {
                 request.approximate();

@@ -106,7 +106,7 @@ impl Primary {
     ) -> KeyWrites {
         // The table may hold a newer entry than the read returned, such as another coordinator's pending
         // write. The new versions must exceed that entry too, or the table would ignore them.
-        // A plain put need not search the table twice, because a write that has arrived since the read is concurrent.
+        // If the read came from the table, a newer entry is from a concurrent write, which may replace a plain put.
         let first = &batch.requests[locked.indexes[0]];
         let mut version = before.as_ref().map_or(0, |entry| entry.version);
         if !batch.has_read_own_table || first.depends_on_value() {
