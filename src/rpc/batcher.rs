@@ -337,14 +337,12 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         idle
     }
 
-    /// Starts further calls for the items that slow calls hold up, until no call is in flight.
+    /// Starts further calls for the items that slow calls hold up, until no items are waiting.
     fn run_overseer(self: &Arc<Self>) {
         loop {
             thread::sleep(self.max_wait);
             let (mut queues, mut held_up) = (self.queues.lock(), Vec::new());
-            if queues.values().all(|queue| queue.busy_since.is_none()) {
-                return self.has_overseer.store(false, Relaxed);
-            }
+            let mut is_needed = false;
             for (peer, queue) in queues.iter_mut() {
                 let is_slow = queue
                     .busy_since
@@ -354,10 +352,16 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
                 if is_slow && (1..self.max_size / 2).contains(&sizes.sum()) {
                     queue.busy_since = Some(Instant::now());
                     held_up.push(peer.clone());
+                } else {
+                    is_needed |= !queue.waiting.is_empty();
                 }
             }
+            self.has_overseer.store(is_needed, Relaxed);
             drop(queues);
             held_up.iter().for_each(|peer| self.hand_over(peer));
+            if !is_needed {
+                return;
+            }
         }
     }
 
