@@ -492,7 +492,13 @@ impl Routing {
     /// A node that was declared down since the write started must not commit it. A node that was isolated
     /// must wait until all members confirm that they have not continued without it.
     pub fn may_commit(&self, write: &WriteTicket) -> bool {
-        self.coordinates(write) && self.may_replay()
+        self.coordinates(write) && self.may_replay() && !self.is_stranded()
+    }
+
+    /// Returns true if this node is leaving, and the only members that remain are out of its reach. It will exit
+    /// without a handoff, so those members would never get a write that it committed now.
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.current().is_empty() && self.may_have_other_side()
     }
 
     /// Returns true if this node may replay the pending writes of a process that is gone.

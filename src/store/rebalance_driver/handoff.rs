@@ -196,10 +196,11 @@ impl Handoff<'_> {
         is_spare || (self.view.rebalance().may_exit() && !has_puts)
     }
 
-    /// Returns true if this node has no writes in progress, no other member remains, and there is no reason
+    /// Returns true if this node has no writes to wait for, no other member remains, and there is no reason
     /// to expect another member to appear.
     fn is_last_node(&mut self) -> bool {
-        if self.view.rebalance().phase() < Phase::Drained {
+        // The writes of a stranded node never end.
+        if !self.view.routing().is_stranded() && self.view.rebalance().phase() < Phase::Drained {
             return false;
         }
         let rebalance = self.view.rebalance();

@@ -293,7 +293,7 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 
 #[test]
 fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
-    simulate_seeds(amount(2, 4), |_| {
+    simulate_seeds(amount(2, 12), |_| {
         let mut trial = Trial::start(2, "");
         trial.assert_recovery_from(|cluster, bad| {
             Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, bad);
