@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from servers import free_port, parser, tool
+from servers import free_port, parser, processor_seconds, resident_bytes, tool
 
 VALUE = b"v" * 100
 # Memory is measured this many seconds after the last write, because a node caches results for 30 seconds.
@@ -59,14 +59,8 @@ def server(command: list[str], probe: list[str]) -> Iterator[int]:
             process.kill()
 
 
-def processor_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def resident(pid: int) -> str:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return f"{pages * os.sysconf('SC_PAGESIZE') / 1e6:.0f} MB"
+    return f"{resident_bytes(pid) / 1e6:.0f} MB"
 
 
 def measure_loads(pid: int, command: list[str], source: Path, overwrites: int) -> Column:

@@ -1,8 +1,9 @@
-"""Starts store nodes and Redis servers on loopback for a measurement, and kills them afterwards."""
+"""Starts store nodes, Redis and etcd on loopback for a measurement, and kills them afterwards."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import shutil
 import socket
 import subprocess
@@ -11,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from pathlib import Path
 
 
@@ -88,12 +90,12 @@ def spawn(stack: ExitStack, command: list[str]) -> subprocess.Popen[bytes]:
     return process
 
 
-def start_store(stack: ExitStack, commands: Path, size: int) -> list[Server]:
+def start_store(stack: ExitStack, commands: Path, size: int, *more: str) -> list[Server]:
     nodes: list[Server] = []
     for _ in range(size):
         port, thrift = free_port(), free_port()
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
-        options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join]
+        options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
         process = spawn(stack, [str(commands.resolve() / "storeserver"), *options])
         nodes.append(Server(process, port, f"127.0.0.1:{thrift}"))
         wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
@@ -105,16 +107,49 @@ def is_settled(node: Server, size: int) -> bool:
     return Connection(node.port).pipeline(["WAIT 0 0", "DBSIZE"]) == [f":{size - 1}", ":0"]
 
 
-def start_redis(stack: ExitStack, size: int) -> list[Server]:
+def start_redis(stack: ExitStack, size: int, *more: str) -> list[Server]:
     """Starts a primary, which comes first in the result, and its replicas."""
     servers: list[Server] = []
     for _ in range(size):
         port = free_port()
         options = ["--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-        options += ["--repl-diskless-sync-delay", "0"]
+        options += ["--repl-diskless-sync-delay", "0", *more]
         if servers:
             options += ["--replicaof", "127.0.0.1", str(servers[0].port)]
         servers.append(Server(spawn(stack, [tool("server"), *options]), port))
     probe = ["SET ready 1", f"WAIT {size - 1} 100"]
     wait_until("Redis is ready", lambda: Connection(servers[0].port).pipeline(probe)[1] == f":{size - 1}")
     return servers
+
+
+def start_etcd(stack: ExitStack, size: int) -> list[Server]:
+    """Starts the members of a cluster. The leader comes first in the result."""
+    if shutil.which("etcd") is None:
+        raise SystemExit("etcd is not installed")
+    peers = {f"member{number}": f"http://127.0.0.1:{free_port()}" for number in range(size)}
+    cluster = ",".join(f"{name}={url}" for name, url in peers.items())
+    members = []
+    for name, peer in peers.items():
+        port = free_port()
+        client = f"http://127.0.0.1:{port}"
+        command = ["etcd", "--name", name, "--initial-cluster", cluster]
+        command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        command += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        members.append(Server(spawn(stack, command), port))
+    wait_until("etcd has a leader", lambda: any(map(is_leader, members)))
+    return sorted(members, key=is_leader, reverse=True)
+
+
+def is_leader(member: Server) -> bool:
+    connection = HTTPConnection("127.0.0.1", member.port, timeout=30)
+    connection.request("GET", "/metrics")
+    return b"\netcd_server_is_leader 1" in connection.getresponse().read()
+
+
+def processor_seconds(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def resident_bytes(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")

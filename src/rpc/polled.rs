@@ -53,8 +53,8 @@ impl PolledStream {
         self.socket.has_ended |= event.has_ended;
     }
 
-    /// Sets whether the next read of the socket waits for bytes, for up to the socket's read timeout. A thread with only
-    /// this stream then needs no poller.
+    /// Sets whether the next read of the socket waits for bytes, for up to the socket's read timeout. A thread with
+    /// only this stream then needs no poller.
     pub fn let_next_read_block(&mut self, blocks: bool) {
         self.socket.next_read_blocks = blocks;
         self.socket.is_readable |= blocks;

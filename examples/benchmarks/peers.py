@@ -1,0 +1,200 @@
+#!/usr/bin/env python3
+"""Compares the store with Valkey (or Redis) and etcd, and prints the table of the guide's performance page.
+
+Build the commands with `cargo build --release --bins` first. The script needs Linux, because it reads /proc.
+It starts its own servers on 127.0.0.1, and writes the figures of each round to stderr.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+from many_keys import seconds_of, write_input
+from servers import (
+    Server,
+    parser,
+    processor_seconds,
+    resident_bytes,
+    start_etcd,
+    start_redis,
+    start_store,
+    tool,
+)
+
+COLUMNS = ["Rate", "Processor time", "99th percentile", "Memory"]
+
+
+@dataclass
+class Run:
+    operations: int
+    rate: float
+    p99: float | None
+
+
+Start = Callable[[ExitStack, Path], list[Server]]
+Workload = Callable[[Path, Server], Run]
+
+
+@dataclass
+class Side:
+    """How to start a system, and how to put load on its first server. Both get the store's commands."""
+
+    start: Start
+    workload: Workload
+
+
+def store(size: int, *options: str) -> Start:
+    return lambda stack, commands: start_store(stack, commands, size, *options)
+
+
+def valkey(size: int, *options: str) -> Start:
+    return lambda stack, _: start_redis(stack, size, *options)
+
+
+def redis_benchmark(test: str, count: int, *options: str) -> Workload:
+    def run(_: Path, server: Server) -> Run:
+        command = [tool("benchmark"), "-h", "127.0.0.1", "-p", str(server.port), "--csv", "-r", "10000"]
+        command += ["-d", "100", "-t", test, "-n", str(count), *options]
+        row = next(csv.DictReader(subprocess.check_output(command, text=True).splitlines()))
+        return Run(count, float(row["rps"]), float(row["p99_latency_ms"]))
+
+    return run
+
+
+def with_keys(start: Start) -> Start:
+    """Writes the keys that `redis_benchmark` reads."""
+
+    def start_and_fill(stack: ExitStack, commands: Path) -> list[Server]:
+        servers = start(stack, commands)
+        redis_benchmark("set", 100_000, "-P", "16")(commands, servers[0])
+        return servers
+
+    return start_and_fill
+
+
+def storebench(protocol: str, count: int, *options: str) -> Workload:
+    def run(commands: Path, server: Server) -> Run:
+        command = [str(commands / "storebench"), "--json", "--warm-up=0", f"--operations={count}", *options]
+        with ExitStack() as stack:
+            if protocol == "store":
+                command += ["-h", server.thrift]
+            else:
+                # storebench always measures a store first. That work must not count as the server's.
+                spare = start_store(stack, commands, 1)[0]
+                command += ["-h", spare.thrift, f"--{protocol}", f"127.0.0.1:{server.port}"]
+            runs = {run["run"]: run for run in json.loads(subprocess.check_output(command))["runs"]}
+        return Run(
+            count + int(runs[f"load-{protocol}"]["keys"]), runs[protocol]["rate"], runs[protocol]["p99"]
+        )
+
+    return run
+
+
+def load(commands: Path, server: Server) -> Run:
+    count = 1_000_000
+    with tempfile.TemporaryDirectory() as directory:
+        write_input(Path(directory), count)
+        if server.thrift:
+            command, source = [str(commands / "storeload"), "-h", server.thrift, "-"], "pairs.tsv"
+        else:
+            command, source = [tool("cli"), "-h", "127.0.0.1", "-p", str(server.port), "--pipe"], "pairs.resp"
+        return Run(count, count / seconds_of(command, Path(directory) / source), None)
+
+
+def cases() -> list[tuple[str, str, Side, Side]]:
+    """Returns each row's description of the store and of its peer, and how to measure the two."""
+    rows = []
+    for name, size, workload in [
+        ("`GET`, one node", 1, redis_benchmark("get", 200_000)),
+        ("`GET` in pipelines, one node", 1, redis_benchmark("get", 2_000_000, "-P", "16")),
+        ("`SET` in pipelines, one node", 1, redis_benchmark("set", 1_000_000, "-P", "16")),
+        ("`GET`", 3, redis_benchmark("get", 200_000)),
+        ("`SET`", 3, redis_benchmark("set", 200_000)),
+        ("`GET`, one connection", 3, redis_benchmark("get", 30_000, "-c", "1")),
+        ("`SET`, one connection", 3, redis_benchmark("set", 15_000, "-c", "1")),
+    ]:
+        rows.append(
+            (name, "Valkey", Side(with_keys(store(size)), workload), Side(with_keys(valkey(size)), workload))
+        )
+    rows.append(("Loading a million keys, one node", "Valkey", Side(store(1), load), Side(valkey(1), load)))
+
+    writes, counter = "--read-ratio=0", ["--increment", "--keys=1"]
+    sets, waits = (storebench("redis", 60_000, writes, f"--redis-wait={count}") for count in (0, 2))
+    for name, ours, theirs in [
+        ("`SET`", sets, waits),
+        ("Thrift writes", storebench("store", 60_000, writes), waits),
+        ("Thrift writes, shared client", storebench("store", 60_000, writes, "--routing=shared"), waits),
+        (
+            "One counter, shared client",
+            storebench("store", 60_000, *counter, "--routing=shared"),
+            storebench("redis", 60_000, *counter),
+        ),
+    ]:
+        rows.append((name, "Valkey, `WAIT 2`", Side(store(3), ours), Side(valkey(3), theirs)))
+
+    synced = store(3, "--data=data", "--on-split=stop")
+    always = valkey(3, "--appendonly", "yes", "--appendfsync", "always")
+    rows.append(("`SET`, synced", "Valkey, `appendfsync always`", Side(synced, sets), Side(always, sets)))
+    rows.append(("`SET`, synced", "The same with `WAIT 2`", Side(synced, sets), Side(always, waits)))
+    for name, count, options in [
+        ("Thrift writes, synced", 30_000, [writes]),
+        ("Thrift reads", 50_000, ["--keys=100"]),
+        ("Thrift writes, synced, one connection", 2_000, [writes, "--keys=100", "--connections=1"]),
+        ("Thrift reads, one connection", 10_000, ["--keys=100", "--connections=1"]),
+    ]:
+        etcd = Side(lambda stack, _: start_etcd(stack, 3), storebench("etcd", count, *options))
+        rows.append((name, "etcd", Side(synced, storebench("store", count, *options)), etcd))
+    return rows
+
+
+def measure(side: Side, commands: Path) -> list[float | None]:
+    """Runs the workload on new servers. Returns the columns in operations per second, µs, ms and MB."""
+    with ExitStack() as stack:
+        servers = side.start(stack, commands)
+        pids = [server.process.pid for server in servers]
+        before = sum(map(processor_seconds, pids))
+        run = side.workload(commands, servers[0])
+        seconds = sum(map(processor_seconds, pids)) - before
+        return [run.rate, seconds * 1e6 / run.operations, run.p99, sum(map(resident_bytes, pids)) / 1e6]
+
+
+def compare(ours: tuple[Side, Path], theirs: tuple[Side, Path], rounds: int) -> list[str]:
+    """Returns the median ratio for each column. The two take turns, so that a slow moment affects both."""
+    ratios: list[list[float]] = [[] for _ in COLUMNS]
+    for _ in range(rounds):
+        shown = []
+        for name, column, one, other in zip(COLUMNS, ratios, measure(*ours), measure(*theirs)):
+            if one and other:
+                column.append(one / other)
+                shown.append(f"{name} {one:,.2f} / {other:,.2f}")
+        print("; ".join(shown), file=sys.stderr)
+    return [f"{median(column):.2f}" if column else "" for column in ratios]
+
+
+def main() -> None:
+    choices = parser(__doc__)
+    choices.add_argument("--rounds", type=int, default=5, help="rounds for each row (default: 5)")
+    choices.add_argument("--only", default="", metavar="REGEX", help="measure only the rows that match")
+    choices.add_argument("--against", type=Path, help="compare with the commands in this directory instead")
+    options = choices.parse_args()
+    print(f"| Store | Divided by | {' | '.join(COLUMNS)} |")
+    print("|---" * (len(COLUMNS) + 2) + "|", flush=True)
+    for name, peer, ours, theirs in cases():
+        if re.search(options.only, f"{name} | {peer}"):
+            other = (ours, options.against) if options.against else (theirs, options.commands)
+            cells = compare((ours, options.commands), other, options.rounds)
+            print(f"| {name} | {options.against or peer} | {' | '.join(cells)} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()
