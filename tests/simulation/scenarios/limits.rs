@@ -16,8 +16,8 @@ use crate::scene::NO_PULLS;
 use crate::story::has_logged;
 
 const FULL: &str = "the memory for keys and values is full";
-/// This many consecutive write ids visit every shard of the result cache: 16 shards, with four ids in a row each.
-const SHARD_CYCLE: usize = 64;
+/// This many consecutive write ids visit every shard of the result cache: 16 shards, with eight ids in a row each.
+const SHARD_CYCLE: usize = 128;
 
 fn assert_refused(result: Result<impl Debug, Error>, words: &str) {
     let reason = result.unwrap_err().to_string();
