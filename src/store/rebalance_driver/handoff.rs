@@ -201,7 +201,6 @@ impl Handoff<'_> {
     fn is_last_node(&mut self) -> bool {
         // The writes of a stranded node never end.
         if !self.view.routing().is_stranded() && self.view.rebalance().phase() < Phase::Drained {
-            self.alone_since = None;
             return false;
         }
         let rebalance = self.view.rebalance();
