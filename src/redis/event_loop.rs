@@ -336,7 +336,7 @@ impl EventLoop {
         self.slots[event.token] = Slot::Taken(Some(event));
     }
 
-    /// Starts to count the busy connections anew, and gives a turn to the connections whose deadlines have passed.
+    /// Restarts the count of busy connections, and gives a turn to the connections whose deadlines have passed.
     fn sweep(&mut self, now: Instant) {
         self.next_sweep = now + SWEEP_INTERVAL;
         self.is_crowded.store(self.busy > MAX_BUSY, Relaxed);

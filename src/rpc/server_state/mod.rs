@@ -150,7 +150,7 @@ impl ServerState {
     }
 
     /// If `max` connections are open, either in total or `from` one address, closes the connections
-    /// that have been idle longest. Whoever serves them then finds their streams ended.
+    /// that have been idle longest. Their next reads find the end of the stream.
     fn make_room(&self, max: usize, from: Option<IpAddr>, why: fmt::Arguments<'_>) {
         let evicted = self.open.lock().evict_if_full(self.newest(), max, from);
         let Some(first) = evicted.first() else {
