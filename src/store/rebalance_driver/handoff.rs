@@ -199,7 +199,8 @@ impl Handoff<'_> {
     /// Returns true if this node has no writes to wait for, no other member remains, and there is no reason
     /// to expect another member to appear.
     fn is_last_node(&mut self) -> bool {
-        // The writes of a stranded node never end.
+        // The writes of a stranded node never end. This return keeps `alone_since`: if a member that keeps
+        // reappearing for a moment restarted the grace, this node would stay and keep that member from serving.
         if !self.view.routing().is_stranded() && self.view.rebalance().phase() < Phase::Drained {
             return false;
         }

@@ -12,7 +12,7 @@ use crate::kernel::{
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::simulate_seeds;
-use crate::scene::NO_PULLS;
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 use crate::story::has_logged;
 use crate::trial::{CLOSED_PORT, MODES, RETURN, Trial, WITHDRAWAL};
 
@@ -302,6 +302,33 @@ fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
         });
         assert!(trial.cluster.end(trial.bad).is_some());
         trial.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_acknowledges_no_write_that_its_unreachable_successor_lacks() {
+    simulate_seeds(4, |seed| {
+        let (scene, [primary, other]) = Scene::of::<2>(MODES[seed as usize % 2]);
+        scene.spoil(&[primary], &[other], NO_REPLICATION);
+        scene.begin(&[primary], |judge, client, key| judge.put(client, key));
+        next_call("replicate");
+        scene.interrupt(primary);
+        sleep(ms(100));
+        // Only the primary learns of this cut quickly enough to give the other node up.
+        scene.spoil(&[primary], &[other], Link::Rejects);
+        scene.spoil(&[other], &[primary], Link::Drops);
+        sleep(ms(2_500));
+        // The successor reappears for long enough to ask for the write's result, but cannot get its value.
+        scene.spoil(&[primary], &[other], NO_REPLICATION);
+        scene.spoil(&[other], &[primary], NO_PULLS);
+        sleep(ms(2_500));
+        scene.split(&[primary], Link::Rejects);
+        scene.wait_for_end(primary);
+        scene.heal();
+        if scene.stops_on_split() {
+            scene.declare_gone(primary);
+        }
+        scene.finish();
     });
 }
 
