@@ -4,6 +4,7 @@
 //! client sends a call and receives the reply in a single method, and [`SplitClient`] separates these
 //! two steps.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
 
 use thrift::TransportErrorKind;
@@ -85,6 +86,23 @@ pub fn call_all<C, T>(
     receive: impl Fn(&mut C, usize) -> thrift::Result<T>,
     mut done: impl FnMut(usize, Result<T, Error>),
 ) {
+    call_all_until(pool, locations, send, receive, |index, result| {
+        done(index, result);
+        None
+    });
+}
+
+/// Works like [`call_all`], but `done` may return a cutoff. The calls that have no reply by the first such cutoff are
+/// cancelled, and `done` is not called for them.
+pub(crate) fn call_all_until<C, T>(
+    pool: &Pool<C>,
+    locations: &[Location],
+    send: impl Fn(&mut C, usize) -> thrift::Result<()>,
+    receive: impl Fn(&mut C, usize) -> thrift::Result<T>,
+    mut done: impl FnMut(usize, Result<T, Error>) -> Option<Instant>,
+) {
+    let cutoff: Cell<Option<Instant>> = Cell::new(None);
+    let mut done = |index, result| cutoff.set(cutoff.get().or(done(index, result)));
     if let [only] = locations {
         let result = pool.call(only, |client| {
             send(client, 0)?;
@@ -109,7 +127,14 @@ pub fn call_all<C, T>(
         }
     }
     while !in_flight.is_empty() {
-        for (at, is_readable) in poll_ready(&in_flight) {
+        let ready = poll_ready(&in_flight, cutoff.get());
+        if ready.is_empty() && cutoff.get().is_some_and(|cutoff| cutoff <= Instant::now()) {
+            for (_, connection, _) in in_flight {
+                pool.checkin(connection, false);
+            }
+            return;
+        }
+        for (at, is_readable) in ready {
             let (index, mut connection, _) = in_flight.swap_remove(at);
             let received = if is_readable {
                 receive(&mut connection.client, index)
@@ -135,12 +160,12 @@ pub fn call_all<C, T>(
 /// A call that was sent: its index, the connection, and when its reply times out.
 type InFlight<C> = (usize, PooledConnection<C>, Instant);
 
-/// Blocks until the reply to some call starts to arrive or a call's deadline passes. Returns the
+/// Blocks until the reply to some call starts to arrive, or until a call's deadline or `cutoff` passes. Returns the
 /// positions of these calls in descending order, each with true if its reply is readable and false if
 /// it timed out.
-fn poll_ready<C>(in_flight: &[InFlight<C>]) -> Vec<(usize, bool)> {
+fn poll_ready<C>(in_flight: &[InFlight<C>], cutoff: Option<Instant>) -> Vec<(usize, bool)> {
     let deadlines = in_flight.iter().map(|(_, _, deadline)| *deadline);
-    let first = deadlines.min().unwrap_or_else(Instant::now);
+    let first = deadlines.chain(cutoff).min().unwrap_or_else(Instant::now);
     loop {
         let streams = in_flight.iter().map(|(_, call, _)| &*call.stream.tcp);
         let polled = wait_readable(streams, first.saturating_duration_since(Instant::now()));

@@ -16,6 +16,7 @@ use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
+use super::stragglers::{Patience, Stragglers};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::WriteReply;
 use crate::store::cluster::peers::Peers;
@@ -54,6 +55,7 @@ pub(crate) struct Coordinator {
     legacy: Arc<LegacyNodes>,
     dedup: Arc<Deduplicator>,
     pub full_replicas: FullReplicas,
+    stragglers: Stragglers,
     /// The writes that wait to be picked up by the thread for stalled writes. The lock is held only to add
     /// or take writes.
     stalled: Mutex<Vec<Execution>>,
@@ -76,6 +78,7 @@ impl Coordinator {
             legacy: legacy.clone(),
             dedup: dedup.clone(),
             full_replicas: FullReplicas::default(),
+            stragglers: Stragglers::default(),
             stalled: Mutex::default(),
         })
     }
@@ -87,7 +90,7 @@ impl Coordinator {
     pub fn replicate(&self, mut executions: Vec<Execution>, replies: &mut [WriteReply]) {
         let until = Instant::now() + ROUNDS_TIMEOUT;
         loop {
-            let may_retry_soon = self.replicate_round(&mut executions);
+            let may_retry_soon = self.replicate_round(&mut executions, Patience::Short);
             self.commit_replicated(&mut executions, replies);
             if executions.is_empty() {
                 return;
@@ -115,7 +118,7 @@ impl Coordinator {
     ///
     /// Returns false if another round is unlikely to succeed soon. That is the case if a replica did not
     /// reply, if a replica rejected a write that cannot be rolled back, or if this node's disk has failed.
-    pub(super) fn replicate_round(&self, executions: &mut [Execution]) -> bool {
+    pub(super) fn replicate_round(&self, executions: &mut [Execution], patience: Patience) -> bool {
         // Both steps are repeated in every round. The previous round may have changed a write's version,
         // and a newer primary may have skipped a replayed write since then, which invalidates its result.
         for execution in executions.iter_mut() {
@@ -135,7 +138,8 @@ impl Coordinator {
                 outgoing.push((&target.replica, writes, write));
             }
         }
-        let mut results = send_writes(&self.peers, routing.current().id(), &outgoing).into_iter();
+        let mut results =
+            send_writes(&self.peers, &self.stragglers, patience, &routing, &outgoing).into_iter();
         // The coordinator is a replica too. If it committed before its own disk had the write, a power cut
         // could leave an acknowledged write on fewer disks than promised.
         let mut may_retry_soon = self.storage.disk().wait(receipt);

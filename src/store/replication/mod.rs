@@ -34,6 +34,7 @@
 //! | `stalled_writes` | Runs the background thread for stalled writes and replays. |
 //! | `replay` | Starts and ends replays. |
 //! | `full_replicas` | Remembers which replicas have no room. |
+//! | `stragglers` | Remembers which replicas do not answer, so that batches need not wait for them. |
 //!
 //! This module calls `cluster`, `storage`, `partitions`, `legacy` and `dedup`.
 
@@ -45,3 +46,4 @@ pub(super) mod receiver;
 mod replay;
 mod sender;
 pub(super) mod stalled_writes;
+mod stragglers;

@@ -1,10 +1,12 @@
 //! The sending end of the `replicate` call. It groups writes into few messages and decodes the replies.
 
+use std::ptr;
 use std::sync::Arc;
 
 use log::debug;
 
 use super::key_writes::KeyWrites;
+use super::stragglers::{Patience, Stragglers, end_of_grace};
 use crate::base::batches::batches;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -13,10 +15,12 @@ use crate::protocol::placement::ProcessId;
 use crate::protocol::types::SplitStoreClient;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
-use crate::rpc::fanout::call_all;
+use crate::rpc::fanout::call_all_until;
 use crate::store::cluster::peers::Peers;
 use crate::store::peer_wire::encode_replicated;
+use crate::store::rebalance::Routing;
 use crate::store::replicated_write::PendingWrite;
+use crate::sys::Instant;
 
 /// The maximum size of the writes in one message, in bytes, unless a single write is larger. At this size the
 /// fixed cost of a call is small compared with the data, and the call still completes quickly.
@@ -44,18 +48,20 @@ pub(super) enum ReplicaResult {
     Fenced,
     /// The replica has refused to store the write, for example because it has no room.
     Rejected(StoreError),
-    /// The call failed, so the replica may or may not have stored the write.
+    /// There was no answer, so the replica may or may not have stored the write.
     Unknown,
 }
 
-/// Sends writes to their replicas, and returns one result for each element of `outgoing`. `placement_id` is
-/// this node's current placement.
+/// Sends writes to their replicas, and returns one result for each element of `outgoing`, in which the writes
+/// of each key must be adjacent.
 ///
 /// Different replicas are called in parallel, and the messages for one replica are sent one after another.
 /// In the worst case, the timeouts of the messages for one replica therefore add up.
 pub(super) fn send_writes(
     peers: &Peers,
-    placement_id: u64,
+    stragglers: &Stragglers,
+    patience: Patience,
+    routing: &Routing,
     outgoing: &[Outgoing<'_>],
 ) -> Vec<ReplicaResult> {
     let items = outgoing
@@ -71,6 +77,7 @@ pub(super) fn send_writes(
         });
     let mut waiting = batches(items, MAX_BATCH);
     let mut results = vec![ReplicaResult::Unknown; outgoing.len()];
+    let placement_id = routing.current().id();
     while !waiting.is_empty() {
         // Each pass sends only the first waiting message of each replica. This keeps a key's writes in
         // order when they are spread over several messages.
@@ -78,6 +85,9 @@ pub(super) fn send_writes(
         let mut messages = Vec::new();
         for batch in std::mem::take(&mut waiting) {
             let (replica, _) = batch.target;
+            if patience == Patience::Short && stragglers.contains(replica) {
+                continue;
+            }
             if locations.contains(&replica.location) {
                 waiting.push(batch);
             } else {
@@ -93,7 +103,8 @@ pub(super) fn send_writes(
         let receive = |client: &mut SplitStoreClient, _| {
             client.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
         };
-        call_all(&peers.owners, &locations, send, receive, |nth, reply| {
+        let sent = Instant::now();
+        call_all_until(&peers.owners, &locations, send, receive, |nth, reply| {
             let (replica, _) = messages[nth].target;
             let indexes = &messages[nth].indexes;
             match reply {
@@ -110,9 +121,26 @@ pub(super) fn send_writes(
                 }
                 Err(e) => debug!("could not replicate writes: {e}"),
             }
+            (patience == Patience::Short && has_answered_key(outgoing, &results))
+                .then(|| end_of_grace(sent))
         });
+        for message in &messages {
+            let (replica, _) = message.target;
+            let has_answered = results[message.indexes[0]] != ReplicaResult::Unknown;
+            stragglers.record(replica, has_answered, routing);
+        }
     }
     results
+}
+
+/// Returns true if all replicas of some key have answered.
+fn has_answered_key(outgoing: &[Outgoing<'_>], mut results: &[ReplicaResult]) -> bool {
+    let mut keys = outgoing.chunk_by(|(_, one, _), (_, next, _)| ptr::eq(*one, *next));
+    keys.any(|same_key| {
+        let answers;
+        (answers, results) = results.split_at(same_key.len());
+        !answers.contains(&ReplicaResult::Unknown)
+    })
 }
 
 /// Sends one `replicate` message with the elements of `outgoing` at `indexes`, without waiting for the reply.

@@ -32,8 +32,13 @@ fn together<T: Send>(count: usize, task: impl Fn(usize) -> T + Sync) -> Vec<T> {
     results
 }
 
-/// Runs `trouble` while a crowd at `host` keeps sending `commands`, and checks that none of them fails or waits.
-fn beside_a_crowd(host: Host, commands: &[&str], trouble: impl Fn() + Sync) {
+/// Runs `trouble` while a crowd at `host` keeps sending commands, and checks that none of them fails or waits.
+/// `commands` gets the number of a connection.
+fn beside_a_crowd(
+    host: Host,
+    commands: impl Fn(usize) -> Vec<String> + Sync,
+    trouble: impl Fn() + Sync,
+) {
     let is_over = AtomicBool::new(false);
     together(CROWD + 1, |number| {
         if number == CROWD {
@@ -44,7 +49,7 @@ fn beside_a_crowd(host: Host, commands: &[&str], trouble: impl Fn() + Sync) {
         let stream = connect(host);
         let mut redis = Resp::new(&stream);
         while !is_over.load(Relaxed) {
-            for command in commands {
+            for command in &commands(number) {
                 let (began, reply) = (now(), redis.call(command));
                 let time = now() - began;
                 assert!(
@@ -57,10 +62,14 @@ fn beside_a_crowd(host: Host, commands: &[&str], trouble: impl Fn() + Sync) {
     });
 }
 
-/// Returns a key whose first two replicas among three nodes are these.
+/// Returns the keys whose first two replicas among three nodes are these.
+fn keys_at(replicas: [Host; 2]) -> impl Iterator<Item = String> {
+    let keys = (0..).map(|number| format!("key{number}"));
+    keys.filter(move |key| owners::<3>(key)[..2] == replicas)
+}
+
 fn key_at(replicas: [Host; 2]) -> String {
-    let mut keys = (0..).map(|number| format!("key{number}"));
-    keys.find(|key| owners::<3>(key)[..2] == replicas).unwrap()
+    keys_at(replicas).next().unwrap()
 }
 
 #[test]
@@ -96,12 +105,14 @@ fn commands_that_wait_for_a_failover_delay_no_other_connection() {
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "--replicas 2");
         let (local, remote, stuck) = (key_at([1, 2]), key_at([2, 1]), key_at([3, 1]));
-        let others = [
-            format!("GET {local}"),
-            format!("GET {remote}"),
-            format!("INCR {remote}"),
-        ];
-        beside_a_crowd(1, &others.each_ref().map(String::as_str), || {
+        let others = |_| {
+            vec![
+                format!("GET {local}"),
+                format!("GET {remote}"),
+                format!("INCR {remote}"),
+            ]
+        };
+        beside_a_crowd(1, others, || {
             cluster.stop(3);
             let commands = [
                 "GET #",
@@ -124,10 +135,38 @@ fn commands_that_wait_for_a_failover_delay_no_other_connection() {
 }
 
 #[test]
+fn a_silent_replica_does_not_hold_up_the_other_keys_of_a_batch() {
+    simulate_seeds(8, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 2");
+        let asked = 1 + (seed / 2 % 2) as Host;
+        let stuck = Vec::from_iter(keys_at([1, 3]).take(6));
+        let free = Vec::from_iter(keys_at([1, 2]).take(CROWD));
+        client(1).put(stuck[0].as_bytes(), b"").unwrap();
+        let others = |number: usize| vec![format!("SET {} v", free[number])];
+        beside_a_crowd(asked, others, || {
+            if seed / 4 % 2 == 0 {
+                cluster.stop(3);
+            } else {
+                cluster.split(&[3], Link::Drops);
+            }
+            together(stuck.len(), |number| {
+                sleep(ms(300) * number as u32);
+                let command = format!("MSET {} v {} v", free[number], stuck[number]);
+                assert_eq!(Resp::new(&connect(asked)).call(&command), "+OK");
+            });
+        });
+        for key in stuck {
+            assert_eq!(client(2).get(key.as_bytes()).unwrap().unwrap(), b"v");
+        }
+    });
+}
+
+#[test]
 fn a_slow_reader_delays_no_other_connection_and_gets_all_its_replies() {
     simulate_seeds(2, |seed| {
         let _cluster = cluster_of(2, seed, "");
-        beside_a_crowd(1, &["INCR n"], || {
+        let others = |_| vec!["INCR n".into()];
+        beside_a_crowd(1, others, || {
             let (stream, value) = (connect(1), "x".repeat(150_000));
             let mut requests = encode(&format!("SET k {value}"));
             requests.extend(encode("GET k").repeat(3));
