@@ -231,3 +231,24 @@ fn a_node_that_leaves_answers_every_write_of_a_crowd_that_takes_effect() {
         );
     });
 }
+
+#[test]
+fn a_crowd_sees_the_right_time_to_live_of_short_and_long_values_after_the_clock_is_set() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(1, seed, "");
+        for (key, length) in [(b"0", 10), (b"1", 10_000)] {
+            client(1)
+                .put_expiring(key, &vec![0; length], ms(100_000), None)
+                .unwrap();
+        }
+        cluster.set_clock(1, 3_600_000);
+        sleep(ms(3_000));
+        together(CROWD, |number| {
+            let stream = connect(1);
+            let reply = Resp::new(&stream).call(&format!("TTL {}", number % 2));
+            assert_eq!(reply, ":97");
+            // The open connections keep the workers taken.
+            sleep(ms(1_000));
+        });
+    });
+}
