@@ -26,6 +26,10 @@ impl Tolerance {
     /// out would only start another rebalance. The delay is below [`PROBE_TIMEOUT`], so a failed probe always counts.
     const TRANSFER: Tolerance = Tolerance::of_millis(900, 900);
 
+    /// A member that is out of service has no load. If it were only just fast enough, it would be too slow again as
+    /// soon as it returned.
+    const PROBATION: Tolerance = Tolerance::of_millis(50, 25);
+
     const fn of_millis(delay: u64, sync_time: u64) -> Tolerance {
         Tolerance {
             delay: Duration::from_millis(delay),
@@ -117,6 +121,7 @@ pub(super) struct Summary {
     sync_time: Duration,
     is_isolated: bool,
     is_transferring: bool,
+    pub is_on_probation: bool,
 }
 
 impl Summary {
@@ -137,6 +142,7 @@ impl Summary {
             is_transferring: samples
                 .iter()
                 .any(|sample| sample.measured().is_transferring),
+            is_on_probation: false,
         })
     }
 }
@@ -162,6 +168,8 @@ pub(super) fn diagnose(member: Summary, examiner: Option<Summary>, peers: &[Summ
 
     let tolerance = if member.is_transferring {
         Tolerance::TRANSFER
+    } else if member.is_on_probation {
+        Tolerance::PROBATION
     } else {
         Tolerance::NOISE
     };

@@ -157,16 +157,17 @@ impl Node {
             Summary::of(own.map(|(_, sample)| *sample).collect())
         };
 
-        let Some(summary) = summary_of(member) else {
+        let Some(mut summary) = summary_of(member) else {
             return Diagnosis::Inconclusive;
         };
+        summary.is_on_probation = self.is_on_probation(member);
         let baseline: Vec<Summary> = peers.iter().filter_map(summary_of).collect();
         match diagnose(summary, summary_of(me), &baseline) {
             slow_disk @ Diagnosis::Faulty(Fault::SlowDisk { .. }) => slow_disk,
             // The member has exited, or is behind a partition that may heal before a verdict arrives.
             Diagnosis::Faulty(Fault::AcceptsNoConnections) if is_absent => Diagnosis::Inconclusive,
             // Without a third node, nobody can tell which end of a bad link is at fault.
-            Diagnosis::Faulty(_) if peers.is_empty() && !self.is_on_probation(member) => {
+            Diagnosis::Faulty(_) if peers.is_empty() && !summary.is_on_probation => {
                 Diagnosis::Inconclusive
             }
             diagnosis => diagnosis,

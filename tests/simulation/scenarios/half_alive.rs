@@ -21,8 +21,8 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
 use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{
-    CLOSED_PORT, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes, locations,
-    ring_at,
+    CLOSED_PORT, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes,
+    locations, ring_at,
 };
 
 const STARVED: Defect = Defect::Processor(ProcessorFault::Starved(ms(1_200), ms(50)));
@@ -131,6 +131,20 @@ fn a_faulty_node_that_no_verdict_reaches_learns_it_by_its_own_gossip() {
 #[test]
 fn the_others_go_on_when_a_node_is_starved() {
     assert_survives(STARVED, "", &["its replies take", "it does not reply"]);
+}
+
+#[test]
+fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, mode);
+        trial.take_out(CLOSED_PORT);
+        Defect::repair(&trial.cluster, trial.bad);
+        Defect::Processor(ProcessorFault::Slow(ms(10))).inflict(&trial.cluster, trial.bad);
+        trial.keep_busy();
+        assert!(!has_logged(trial.bad, RETURN));
+        trial.finish();
+    });
 }
 
 #[test]
