@@ -2,6 +2,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::*;
+use crate::sys::Mutex;
 
 impl Item for u32 {
     fn size(&self) -> usize {
