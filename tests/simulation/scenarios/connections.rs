@@ -153,7 +153,7 @@ fn a_sender_takes_no_lock_after_its_last_reply() {
         });
         let mut steps = Vec::new();
         while kernel::status(caller).is_none() {
-            let trap = kernel::Trap::set(CLIENT, "sender", "batcher::Queue");
+            let trap = kernel::Trap::set(CLIENT, "sender", "batcher::queues::Queue");
             sleep(ms(100));
             steps.push(trap.has_caught());
         }
