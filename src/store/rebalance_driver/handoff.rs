@@ -199,9 +199,10 @@ impl Handoff<'_> {
     /// Returns true if this node has no writes to wait for, no other member remains, and there is no reason
     /// to expect another member to appear.
     fn is_last_node(&mut self) -> bool {
-        // The writes of a stranded node never end. This return keeps `alone_since`: if a member that keeps
-        // reappearing for a moment restarted the grace, this node would stay and keep that member from serving.
+        // The writes of a stranded node never end.
         if !self.view.routing().is_stranded() && self.view.rebalance().phase() < Phase::Drained {
+            // The grace keeps running. If a member that reappears for a moment restarted it each time, this node
+            // would stay and keep that member from serving.
             return false;
         }
         let rebalance = self.view.rebalance();
