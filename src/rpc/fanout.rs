@@ -4,7 +4,6 @@
 //! client sends a call and receives the reply in a single method, and [`SplitClient`] separates these
 //! two steps.
 
-use std::cell::Cell;
 use std::io::{self, ErrorKind};
 
 use thrift::TransportErrorKind;
@@ -84,26 +83,22 @@ pub fn call_all<C, T>(
     locations: &[Location],
     send: impl Fn(&mut C, usize) -> thrift::Result<()>,
     receive: impl Fn(&mut C, usize) -> thrift::Result<T>,
-    mut done: impl FnMut(usize, Result<T, Error>),
+    done: impl FnMut(usize, Result<T, Error>),
 ) {
-    call_all_until(pool, locations, send, receive, |index, result| {
-        done(index, result);
-        None
-    });
+    call_all_until(None, pool, locations, send, receive, done);
 }
 
-/// Works like [`call_all`], but `done` may return a cutoff. The calls that have no reply by the first such cutoff are
-/// cancelled, and `done` is not called for them.
+/// Works like [`call_all`], but gives up on the calls whose replies have not started to arrive by `cutoff`. `done` is
+/// not called for them, and their peers may still execute them.
 pub(crate) fn call_all_until<C, T>(
+    cutoff: Option<Instant>,
     pool: &Pool<C>,
     locations: &[Location],
     send: impl Fn(&mut C, usize) -> thrift::Result<()>,
     receive: impl Fn(&mut C, usize) -> thrift::Result<T>,
-    mut done: impl FnMut(usize, Result<T, Error>) -> Option<Instant>,
+    mut done: impl FnMut(usize, Result<T, Error>),
 ) {
-    let cutoff: Cell<Option<Instant>> = Cell::new(None);
-    let mut done = |index, result| cutoff.set(cutoff.get().or(done(index, result)));
-    if let [only] = locations {
+    if let ([only], None) = (locations, cutoff) {
         let result = pool.call(only, |client| {
             send(client, 0)?;
             receive(client, 0)
@@ -127,8 +122,8 @@ pub(crate) fn call_all_until<C, T>(
         }
     }
     while !in_flight.is_empty() {
-        let ready = poll_ready(&in_flight, cutoff.get());
-        if ready.is_empty() && cutoff.get().is_some_and(|cutoff| cutoff <= Instant::now()) {
+        let ready = poll_ready(&in_flight, cutoff);
+        if ready.is_empty() && cutoff.is_some_and(|cutoff| cutoff <= Instant::now()) {
             for (_, connection, _) in in_flight {
                 pool.checkin(connection, false);
             }

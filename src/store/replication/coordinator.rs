@@ -16,7 +16,7 @@ use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
-use super::stragglers::{Patience, Stragglers};
+use super::stragglers::{Audience, Stragglers};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::WriteReply;
 use crate::store::cluster::peers::Peers;
@@ -90,7 +90,7 @@ impl Coordinator {
     pub fn replicate(&self, mut executions: Vec<Execution>, replies: &mut [WriteReply]) {
         let until = Instant::now() + ROUNDS_TIMEOUT;
         loop {
-            let may_retry_soon = self.replicate_round(&mut executions, Patience::Short);
+            let may_retry_soon = self.replicate_round(&mut executions, replies.len());
             self.commit_replicated(&mut executions, replies);
             if executions.is_empty() {
                 return;
@@ -114,11 +114,11 @@ impl Coordinator {
     }
 
     /// Sends each write to the replicas that have not acknowledged it, all in parallel, and handles the
-    /// replies.
+    /// replies. `waiting` is the number of requests whose replies wait for this round.
     ///
     /// Returns false if another round is unlikely to succeed soon. That is the case if a replica did not
     /// reply, if a replica rejected a write that cannot be rolled back, or if this node's disk has failed.
-    pub(super) fn replicate_round(&self, executions: &mut [Execution], patience: Patience) -> bool {
+    pub(super) fn replicate_round(&self, executions: &mut [Execution], waiting: usize) -> bool {
         // Both steps are repeated in every round. The previous round may have changed a write's version,
         // and a newer primary may have skipped a replayed write since then, which invalidates its result.
         for execution in executions.iter_mut() {
@@ -138,8 +138,9 @@ impl Coordinator {
                 outgoing.push((&target.replica, writes, write));
             }
         }
+        let audience = audience_of(waiting, executions, &targets);
         let mut results =
-            send_writes(&self.peers, &self.stragglers, patience, &routing, &outgoing).into_iter();
+            send_writes(&self.peers, &self.stragglers, audience, &routing, &outgoing).into_iter();
         // The coordinator is a replica too. If it committed before its own disk had the write, a power cut
         // could leave an acknowledged write on fewer disks than promised.
         let mut may_retry_soon = self.storage.disk().wait(receipt);
@@ -363,6 +364,25 @@ fn targets_of(executions: &[Execution], routing: &Routing) -> Vec<Target> {
         }
     }
     targets
+}
+
+/// Returns who is waiting for a round. A request is a bystander unless it needs every replica that the round calls.
+fn audience_of(waiting: usize, executions: &[Execution], targets: &[Target]) -> Audience {
+    if waiting == 0 {
+        return Audience::Nobody;
+    }
+    let (mut replicas, mut needs) = (Vec::new(), 0);
+    for Target { index, replica, .. } in targets {
+        needs += executions[*index].indexes.len();
+        if !replicas.contains(&replica) {
+            replicas.push(replica);
+        }
+    }
+    if needs < waiting * replicas.len() {
+        Audience::Bystanders
+    } else {
+        Audience::Writers
+    }
 }
 
 /// Returns the first of `results` that does not count as an acknowledgement, or None if they all count.

@@ -1,13 +1,13 @@
 //! The sending end of the `replicate` call. It groups writes into few messages and decodes the replies.
 
-use std::ptr;
 use std::sync::Arc;
 
 use log::debug;
 
 use super::key_writes::KeyWrites;
-use super::stragglers::{Patience, Stragglers, end_of_grace};
+use super::stragglers::{Audience, Stragglers};
 use crate::base::batches::batches;
+use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, TStoreSyncClient};
@@ -52,15 +52,14 @@ pub(super) enum ReplicaResult {
     Unknown,
 }
 
-/// Sends writes to their replicas, and returns one result for each element of `outgoing`, in which the writes
-/// of each key must be adjacent.
+/// Sends writes to their replicas, and returns one result for each element of `outgoing`.
 ///
 /// Different replicas are called in parallel, and the messages for one replica are sent one after another.
 /// In the worst case, the timeouts of the messages for one replica therefore add up.
 pub(super) fn send_writes(
     peers: &Peers,
     stragglers: &Stragglers,
-    patience: Patience,
+    audience: Audience,
     routing: &Routing,
     outgoing: &[Outgoing<'_>],
 ) -> Vec<ReplicaResult> {
@@ -85,7 +84,7 @@ pub(super) fn send_writes(
         let mut messages = Vec::new();
         for batch in std::mem::take(&mut waiting) {
             let (replica, _) = batch.target;
-            if patience == Patience::Short && stragglers.contains(replica) {
+            if audience != Audience::Nobody && stragglers.contains(replica) {
                 continue;
             }
             if locations.contains(&replica.location) {
@@ -104,11 +103,12 @@ pub(super) fn send_writes(
             client.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
         };
         let sent = Instant::now();
-        call_all_until(&peers.owners, &locations, send, receive, |nth, reply| {
+        let done = |nth: usize, reply: Result<wire::ReplicateResult, Error>| {
             let (replica, _) = messages[nth].target;
             let indexes = &messages[nth].indexes;
             match reply {
                 Ok(reply) => {
+                    stragglers.on_answer(replica, sent.elapsed());
                     for (index, result) in indexes.iter().zip(decode_results(reply, indexes.len()))
                     {
                         results[*index] = result;
@@ -121,26 +121,20 @@ pub(super) fn send_writes(
                 }
                 Err(e) => debug!("could not replicate writes: {e}"),
             }
-            (patience == Patience::Short && has_answered_key(outgoing, &results))
-                .then(|| end_of_grace(sent))
-        });
+        };
+        let cutoff = match audience {
+            Audience::Bystanders => stragglers.grace(routing).map(|grace| sent + grace),
+            Audience::Writers | Audience::Nobody => None,
+        };
+        call_all_until(cutoff, &peers.owners, &locations, send, receive, done);
         for message in &messages {
-            let (replica, _) = message.target;
-            let has_answered = results[message.indexes[0]] != ReplicaResult::Unknown;
-            stragglers.record(replica, has_answered, routing);
+            if results[message.indexes[0]] == ReplicaResult::Unknown {
+                let (replica, _) = message.target;
+                stragglers.on_silence(replica, routing);
+            }
         }
     }
     results
-}
-
-/// Returns true if all replicas of some key have answered.
-fn has_answered_key(outgoing: &[Outgoing<'_>], mut results: &[ReplicaResult]) -> bool {
-    let mut keys = outgoing.chunk_by(|(_, one, _), (_, next, _)| ptr::eq(*one, *next));
-    keys.any(|same_key| {
-        let answers;
-        (answers, results) = results.split_at(same_key.len());
-        !answers.contains(&ReplicaResult::Unknown)
-    })
 }
 
 /// Sends one `replicate` message with the elements of `outgoing` at `indexes`, without waiting for the reply.

@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::coordinator::Coordinator;
 use super::execution::Execution;
 use super::replay::start_replays;
-use super::stragglers::Patience;
 use crate::base::refusal::{NOT_IN_TIME, RefusalKind};
 use crate::store::cluster::view::View;
 use crate::store::rebalance::Routing;
@@ -35,7 +34,7 @@ pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator:
             continue;
         }
         roll_back_overdue(&mut executions, &view.routing(), Instant::now());
-        coordinator.replicate_round(&mut executions, Patience::Full);
+        coordinator.replicate_round(&mut executions, 0);
         // There are no replies to fill in. The callers retry and find their results in the result cache.
         coordinator.commit_replicated(&mut executions, &mut []);
         // Pause even if no work is left, to avoid a busy loop. A replay that ended because a replica has a

@@ -1,61 +1,82 @@
 //! `Stragglers`: the replicas that have left their last `replicate` call unanswered.
 //!
 //! A primary sends the replies of a batch together. If the batch waited for a replica that hangs, it would delay
-//! keys that the replica does not even hold. A batch therefore stops waiting for a replica that is much slower than
-//! the others, and later batches do not call it at all. To the protocol, both look like lost messages: the writes
-//! stall, and the background thread sends them until the replica answers or is gone.
+//! requests that do not even need the replica. A batch with such *bystanders* therefore gives up on a call that takes
+//! much longer than usual, and later batches do not call that replica at all. To the protocol, both look like lost
+//! messages: the writes stall, and the background thread sends them until the replica answers or is gone.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
 use crate::protocol::placement::ProcessId;
 use crate::store::rebalance::Routing;
-use crate::sys::Instant;
 
-/// How long a key that all its replicas have answered waits for the rest of its batch, at the least.
+/// The shortest time for which bystanders wait.
 const MIN_GRACE: Duration = Duration::from_millis(100);
 
-/// The grace as a multiple of the time that those answers took. On a busy cluster, all replicas are slow.
+/// How long they wait as a multiple of the usual time of a call. On a busy or distant cluster, all calls are slow.
 const GRACE_FACTOR: u32 = 4;
 
-/// Says how long a round of replication waits for a replica.
+/// With each answer, the usual time falls by at most one part in this many.
+const DECAY: u64 = 8;
+
+/// Says who is waiting for a round of replication.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
-    /// Clients are waiting for the round, so it leaves stragglers out.
-    Short,
+pub(super) enum Audience {
     /// The round calls every replica, and waits until the calls time out.
-    Full,
+    Nobody,
+    /// The round leaves stragglers out.
+    Writers,
+    /// The round leaves stragglers out, and ends after the [grace](Stragglers::grace).
+    Bystanders,
 }
 
-/// Returns when to stop waiting for calls that were sent at `sent`, if the first key has all its answers now.
-pub(super) fn end_of_grace(sent: Instant) -> Instant {
-    let now = Instant::now();
-    now + MIN_GRACE.max((now - sent) * GRACE_FACTOR)
-}
-
-/// Rounds read the set without taking a lock.
+/// Rounds read this without taking a lock.
 #[derive(Default)]
-pub(super) struct Stragglers(ArcSwap<BTreeSet<ProcessId>>);
+pub(super) struct Stragglers {
+    listed: ArcSwap<BTreeSet<ProcessId>>,
+    /// How long the slowest of the recent answers took.
+    usual_micros: AtomicU64,
+}
 
 impl Stragglers {
     pub fn contains(&self, replica: &ProcessId) -> bool {
-        self.0.load().contains(replica)
+        self.listed.load().contains(replica)
     }
 
-    /// Records whether `replica` has answered a call.
-    pub fn record(&self, replica: &ProcessId, has_answered: bool, routing: &Routing) {
-        if self.contains(replica) != has_answered {
-            return;
+    /// Returns how long bystanders wait for a call. There is no such limit while the background thread is waiting for
+    /// a straggler, because the writes for a replica that has only paused would have to queue behind that wait.
+    pub fn grace(&self, routing: &Routing) -> Option<Duration> {
+        let is_background_free = self
+            .listed
+            .load()
+            .iter()
+            .all(|replica| routing.is_gone(replica));
+        let usual = Duration::from_micros(self.usual_micros.load(Relaxed));
+        is_background_free.then(|| MIN_GRACE.max(usual * GRACE_FACTOR))
+    }
+
+    /// Records that `replica` has answered a call after `time`.
+    pub fn on_answer(&self, replica: &ProcessId, time: Duration) {
+        let usual = self.usual_micros.load(Relaxed);
+        let usual = (usual - usual / DECAY).max(time.as_micros() as u64);
+        self.usual_micros.store(usual, Relaxed);
+        if self.contains(replica) {
+            self.listed.rcu(|listed| {
+                let others = listed.iter().filter(|other| *other != replica);
+                BTreeSet::from_iter(others.cloned())
+            });
         }
-        self.0.rcu(|listed| {
-            let mut listed = BTreeSet::clone(listed);
-            listed.retain(|other| other != replica && !routing.is_gone(other));
-            if !has_answered {
-                listed.insert(replica.clone());
-            }
-            listed
+    }
+
+    /// Records that a call to `replica` has ended without an answer, and forgets the stragglers that are gone.
+    pub fn on_silence(&self, replica: &ProcessId, routing: &Routing) {
+        self.listed.rcu(|listed| {
+            let present = listed.iter().filter(|other| !routing.is_gone(other));
+            BTreeSet::from_iter(present.chain([replica]).cloned())
         });
     }
 }

@@ -162,6 +162,52 @@ fn a_silent_replica_does_not_hold_up_the_other_keys_of_a_batch() {
 }
 
 #[test]
+fn a_silent_replica_does_not_hold_up_a_condition_that_fails() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 2");
+        let (first, stuck) = (key_at([1, 2]), key_at([1, 3]));
+        let taken = keys_at([1, 2]).nth(1).unwrap();
+        client(2).put(taken.as_bytes(), b"").unwrap();
+        let streams = [connect(2), connect(2), connect(2)];
+        // The other two commands gather in one batch behind the first.
+        cluster.spoil(&[2], &[1], Link::DelaysCalls("write_as_primary", ms(15)));
+        cluster.stop(3);
+        together(3, |number| {
+            sleep(ms(100 + 3 * number as u64));
+            let (began, key) = (now(), [&first, &stuck, &taken][number]);
+            let reply = Resp::new(&streams[number]).call(&format!("SETNX {key} v"));
+            assert_eq!(reply, if *key == taken { ":0" } else { ":1" });
+            assert!(*key == stuck || now() - began < UNDISTURBED);
+        });
+    });
+}
+
+#[test]
+fn a_silent_replica_does_not_hold_up_another_that_pauses_briefly() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(4, seed, "--replicas 2");
+        let [free, paused, stuck] = [2, 3, 4].map(|replica| {
+            let mut keys = (0..).map(|number| format!("key{number}"));
+            keys.find(|key| owners::<4>(key)[..2] == [1, replica])
+                .unwrap()
+        });
+        cluster.stop(4);
+        together(2, |number| {
+            let stream = connect(1);
+            let write = |key| Resp::new(&stream).call(&format!("MSET {free} v {key} v"));
+            if number == 0 {
+                return assert_eq!(write(&stuck), "+OK");
+            }
+            sleep(ms(400));
+            cluster.spoil(&[1], &[3], Link::DelaysCalls("replicate", ms(150)));
+            let began = now();
+            assert_eq!(write(&paused), "+OK");
+            assert!(now() - began < UNDISTURBED);
+        });
+    });
+}
+
+#[test]
 fn a_slow_reader_delays_no_other_connection_and_gets_all_its_replies() {
     simulate_seeds(2, |seed| {
         let _cluster = cluster_of(2, seed, "");
