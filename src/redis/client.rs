@@ -122,7 +122,7 @@ pub(super) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     if let Some(name) = name {
         client.name = name;
     }
-    Ok(Reply::Map(vec![
+    Ok(Reply::fields(vec![
         ("server", Reply::string(SERVER_NAME)),
         ("version", Reply::string(REDIS_VERSION)),
         ("proto", Reply::Integer(resp as i64)),
@@ -147,7 +147,7 @@ pub(super) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
 
 pub(super) fn ping(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match arguments {
-        [] => Ok(Reply::Status("PONG")),
+        [] => Ok(Reply::status("PONG")),
         [message] => Ok(Reply::Bytes(message.to_vec())),
         _ => Err(Reply::wrong_arity("ping")),
     }
@@ -166,7 +166,7 @@ pub(super) fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let subcommand = quoted(arguments[0]).to_ascii_lowercase();
     match (subcommand.as_str(), &arguments[1..]) {
         ("id", []) => return Ok(Reply::Integer(client.id)),
-        ("info", []) => return Ok(Reply::Text(client.describe())),
+        ("info", []) => return Ok(Reply::text(client.describe())),
         ("getname", []) if client.name.is_empty() => return Ok(Reply::Nil),
         ("getname", []) => return Ok(Reply::string(&client.name)),
         ("setname", [name]) => client.name = checked_name(name, "Client names")?,

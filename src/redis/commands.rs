@@ -276,8 +276,8 @@ impl Command {
             Server(_) | Control(_) => (None, 0, 0, 0),
         };
         let flag = access.map(|access| match access {
-            Read => Reply::Status("readonly"),
-            Write => Reply::Status("write"),
+            Read => Reply::status("readonly"),
+            Write => Reply::status("write"),
         });
         let mut fields = vec![
             Reply::string(self.name),
@@ -294,7 +294,7 @@ impl Command {
     fn documentation(&self) -> (&'static str, Reply) {
         let argument = |name| {
             let kind = ("type", Reply::string("string"));
-            Reply::Map(vec![("name", Reply::string(name)), kind])
+            Reply::fields(vec![("name", Reply::string(name)), kind])
         };
         let arguments = self.syntax.split_terminator(',').map(argument);
         let summary = format!("Supported by {}.", client::SERVER_NAME);
@@ -304,7 +304,7 @@ impl Command {
             ("group", Reply::string("generic")),
             ("arguments", Reply::Array(arguments.collect())),
         ];
-        (self.name, Reply::Map(fields))
+        (self.name, Reply::fields(fields))
     }
 }
 
@@ -325,7 +325,7 @@ fn describe(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
             let is_wanted = |command: &&Command| {
                 names.is_empty() || names.iter().any(|name| is(name, command.name))
             };
-            Reply::Map(all.filter(is_wanted).map(Command::documentation).collect())
+            Reply::fields(all.filter(is_wanted).map(Command::documentation).collect())
         }
         _ => {
             let supported = "COMMAND COUNT, LIST, INFO and DOCS";

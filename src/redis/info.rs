@@ -25,7 +25,7 @@ pub(super) fn info(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
             (keys, expiring) => format!("# Keyspace\ndb0:keys={keys},expires={expiring}\n"),
         });
     }
-    Ok(Reply::Text(texts.join("\n").replace('\n', "\r\n")))
+    Ok(Reply::text(texts.join("\n").replace('\n', "\r\n")))
 }
 
 /// Returns the name and the lines of each section of `INFO` that this node can fill by itself.
@@ -95,7 +95,7 @@ pub(super) fn config(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
             found.push((name, Reply::string(&value)));
         }
     }
-    Ok(Reply::Map(found))
+    Ok(Reply::fields(found))
 }
 
 /// Runs `FUNCTION FLUSH`, with which test suites begin. There are never any functions to flush.

@@ -227,7 +227,7 @@ impl State {
         Ok(match *operation {
             Operation::Get => Reply::value(old),
             Operation::Exists => flag(exists),
-            Operation::Type => Reply::Status(if exists { "string" } else { "none" }),
+            Operation::Type => Reply::status(if exists { "string" } else { "none" }),
             Operation::Length => Reply::Integer(bytes.len() as i64),
             Operation::Version => Reply::Integer(self.version),
             Operation::GetRange(first, last) => {

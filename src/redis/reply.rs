@@ -12,7 +12,7 @@ pub(super) const MAX_WORKING_BYTES: usize = 512 * 1024 * 1024;
 /// The most bytes of a client's argument that an error message repeats.
 const MAX_QUOTED: usize = 128;
 
-pub(super) const OK: Reply = Reply::Status("OK");
+pub(super) const OK: Reply = Reply::status("OK");
 pub(super) const SYNTAX_ERROR: Reply = Reply::error("ERR syntax error");
 pub(super) const NOT_AN_INTEGER: Reply =
     Reply::error("ERR value is not an integer or out of range");
@@ -31,7 +31,7 @@ pub(super) enum Resp {
 /// The reply to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reply {
-    Status(&'static str),
+    Status(Cow<'static, str>),
     /// An error, whose first word is its code.
     Error(Cow<'static, str>),
     Integer(i64),
@@ -41,10 +41,10 @@ pub(super) enum Reply {
     Bytes(Vec<u8>),
     /// A part of a stored value. It shares the value's memory.
     Stored(Value, Range<usize>),
-    /// Text for people, which RESP3 marks as such.
-    Text(String),
+    /// Text for people, with the name of its format.
+    Text([u8; 3], Vec<u8>),
     Array(Vec<Reply>),
-    Map(Vec<(&'static str, Reply)>),
+    Map(Vec<(Reply, Reply)>),
 }
 
 /// The reply of a command that has succeeded, or the error reply of a command that has failed.
@@ -61,6 +61,10 @@ pub(super) trait Sink {
 }
 
 impl Reply {
+    pub const fn status(text: &'static str) -> Reply {
+        Reply::Status(Cow::Borrowed(text))
+    }
+
     pub const fn error(text: &'static str) -> Reply {
         Reply::Error(Cow::Borrowed(text))
     }
@@ -76,6 +80,16 @@ impl Reply {
 
     pub fn string(text: &str) -> Reply {
         Reply::Bytes(text.into())
+    }
+
+    pub fn text(text: String) -> Reply {
+        Reply::Text(*b"txt", text.into())
+    }
+
+    /// Returns a map whose keys are names.
+    pub fn fields(fields: Vec<(&str, Reply)>) -> Reply {
+        let pair = |(name, value)| (Reply::string(name), value);
+        Reply::Map(fields.into_iter().map(pair).collect())
     }
 
     /// Returns the reply that contains a key's value, or says that there is none.
@@ -114,9 +128,9 @@ impl Reply {
                 sink.put_stored(value, range.clone());
                 sink.put(b"\r\n");
             }
-            (Reply::Text(text), Resp::Two) => put_blob(b'$', text.as_bytes(), sink),
-            (Reply::Text(text), Resp::Three) => {
-                put_blob(b'=', format!("txt:{text}").as_bytes(), sink);
+            (Reply::Text(_, text), Resp::Two) => put_blob(b'$', text, sink),
+            (Reply::Text(format, text), Resp::Three) => {
+                put_blob(b'=', &[&format[..], b":", text].concat(), sink);
             }
             (Reply::Array(items), _) => {
                 put_number(b'*', items.len() as i64, sink);
@@ -130,7 +144,7 @@ impl Reply {
                     Resp::Three => put_number(b'%', pairs.len() as i64, sink),
                 }
                 for (name, value) in pairs {
-                    put_blob(b'$', name.as_bytes(), sink);
+                    name.encode(resp, sink);
                     value.encode(resp, sink);
                 }
             }

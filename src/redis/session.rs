@@ -310,7 +310,7 @@ impl Session {
             Handler::Control(Verb::Reset) => {
                 self.transaction = Transaction::default();
                 self.client.reset();
-                Ok(Reply::Status("RESET"))
+                Ok(Reply::status("RESET"))
             }
             Handler::Control(Verb::Exec | Verb::Discard) if !has_begun => {
                 let name = command.name.to_ascii_uppercase();

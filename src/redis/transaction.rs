@@ -153,7 +153,7 @@ impl Transaction {
             let arguments = arguments.iter().map(|argument| argument.to_vec()).collect();
             queue.push(Queued { command, arguments });
         }
-        Ok(Reply::Status("QUEUED"))
+        Ok(Reply::status("QUEUED"))
     }
 
     /// Begins `EXEC` at the date `now`. Returns the transaction's operation too, if it touches a key.
