@@ -281,6 +281,21 @@ struct SortedKeys {
     3: required bool busy,
 }
 
+/** The number of values in one database. */
+struct KeyCount {
+    1: required i64 keys,
+    2: required i64 expiring,
+    /** The average expiry of the values that have one, in cluster time. */
+    3: optional i64 average_expiry,
+}
+
+/** A few of a node's keys, in the order of `Cursor`. The page can be empty without being the last. */
+struct RingKeys {
+    1: required list<binary> keys,
+    /** The first key that the page does not cover. It is absent in the last page. */
+    2: optional binary next_key,
+}
+
 /** How far a node has come in the rebalance to its current placement. */
 enum Phase {
     /** The node sends new writes to the replicas of the new placement too. */
@@ -817,6 +832,9 @@ service Store extends locator.Locator {
      *
      * The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
      * network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+     *
+     * The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
+     * them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
      */
     KeyPage list_keys(1: binary prefix, 2: binary cursor, 3: i32 limit) throws (1: Refused refused),
 
@@ -914,4 +932,9 @@ service Store extends locator.Locator {
      * copied all keys, with `place` 0 at first and `next_place` after that.
      */
     RecentWrites pull_writes(1: Pull pull, 2: i64 place) throws (1: Refused refused),
+    /** Counts the keys for which this node is the primary, by database. It is refused like `scan`. */
+    list<KeyCount> count_keys(1: i64 placement_id) throws (1: Refused refused),
+    /** Works like `scan`, but starts with the key `first` at `point`, and returns at most `limit` keys. */
+    RingKeys scan_from(1: i64 placement_id, 2: i32 point, 3: binary first, 4: binary prefix, 5: i32 limit)
+        throws (1: Refused refused),
 }

@@ -4,6 +4,7 @@ use super::ring::RingClient;
 use super::scan::{Scan, list_through_node};
 use crate::base::error::Error;
 use crate::diststore::KeyPage;
+use crate::protocol::databases::is_listed;
 use crate::protocol::scan::list::{PageLimits, list};
 use crate::protocol::scan::network_scan::SETTLE_TIMEOUT;
 use crate::sys::Instant;
@@ -62,7 +63,11 @@ impl RingClient {
     pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
         let (mut scan, mut count) = (Scan::new(self, prefix, false), 0);
         while let Some(chunk) = scan.next_chunk()? {
-            count += chunk.keys.len() as u64;
+            let listed = chunk
+                .keys
+                .iter()
+                .filter(|listed| is_listed(&listed.key, prefix));
+            count += listed.count() as u64;
         }
         Ok(count)
     }

@@ -1,4 +1,5 @@
-//! `Scan`: reads all keys with a prefix, from the members if possible and otherwise through one node.
+//! `Scan`: reads all keys with a prefix, from the members if possible and otherwise through one node. Without
+//! a prefix, it reads the keys of all databases.
 //!
 //! A [`SortedScan`] reads only the keys with the prefix. A [`NetworkScan`] walks through all keys, which is cheaper
 //! if there is no prefix, and which older members support too. Both call every member. If the client relays, it
@@ -18,6 +19,7 @@ use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE};
 use crate::base::batches::fitting;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
+use crate::protocol::databases::{MARKER, is_listed};
 use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
 use crate::protocol::scan::sorted_scan::SortedScan;
@@ -33,10 +35,11 @@ pub(crate) struct Scan<'a> {
     sorted: Option<SortedScan<'a, RingClient>>,
     direct: NetworkScan<'a, RingClient>,
     /// The state of the listing that has replaced `direct`, if one has.
-    listing: Option<Listing>,
+    listing: Option<Listing<'a>>,
 }
 
-struct Listing {
+struct Listing<'a> {
+    prefix: &'a [u8],
     /// The keys that have been listed but not yet returned.
     keys: VecDeque<ListedKey>,
     /// Where the next page starts, or `None` after the last page.
@@ -95,6 +98,7 @@ impl<'a> Scan<'a> {
         }
         let first_stripe = self.direct.next_stripe();
         let listing = self.listing.get_or_insert_with(|| Listing {
+            prefix: self.prefix,
             keys: VecDeque::new(),
             cursor: Some(self.direct.range.first.clone().unwrap_or_default()),
         });
@@ -102,10 +106,16 @@ impl<'a> Scan<'a> {
             let Some(cursor) = &listing.cursor else {
                 return Ok(None);
             };
-            let mut page = list_through_node(self.client, self.prefix, cursor, usize::MAX)?;
+            let mut page = list_through_node(self.client, listing.prefix, cursor, usize::MAX)?;
+            // An older node does not tell the databases apart.
+            page.keys
+                .retain(|listed| is_listed(&listed.key, listing.prefix));
             page.keys
                 .retain(|listed| stripe_of(Key::new(&listed.key)) >= first_stripe);
             (listing.keys, listing.cursor) = (page.keys.into(), page.cursor);
+            if listing.cursor.is_none() && listing.prefix.is_empty() {
+                (listing.prefix, listing.cursor) = (MARKER, Some(Vec::new()));
+            }
         }
         let sizes = listing
             .keys

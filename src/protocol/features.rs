@@ -10,7 +10,7 @@
 use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The feature level of this release. Nodes that report no level, and legacy nodes, have level 0.
-pub const FEATURE_LEVEL: i32 = 1;
+pub const FEATURE_LEVEL: i32 = 2;
 
 /// A group of operations that older nodes do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +23,12 @@ pub enum Feature {
     Locks,
     /// Listings that read only the keys that they return. Without this feature, each page scans all keys.
     KeyIndex,
+    /// Several databases, counts of their keys, and scans in small pages. An older node lists all keys as database 0.
+    Databases,
+    /// Turns for the writers of a busy key.
+    Turns,
+    /// Messages between the Redis ports of the members.
+    Bus,
 }
 
 impl Feature {
@@ -30,6 +36,7 @@ impl Feature {
     pub fn is_in(self, level: i32) -> bool {
         match self {
             Feature::Updates | Feature::Watches | Feature::Locks | Feature::KeyIndex => level >= 1,
+            Feature::Databases | Feature::Turns | Feature::Bus => level >= 2,
         }
     }
 
@@ -40,6 +47,9 @@ impl Feature {
             Feature::Watches => "watches",
             Feature::Locks => "locks",
             Feature::KeyIndex => "indexed listings",
+            Feature::Databases => "databases other than 0",
+            Feature::Turns => "turns",
+            Feature::Bus => "messages between Redis ports",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

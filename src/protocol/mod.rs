@@ -3,12 +3,14 @@
 //! | modules | what they define |
 //! |---|---|
 //! | `placement`, `stripes` | Where a key is: on which nodes, and in which part of their tables. |
+//! | `databases` | How the keys of the Redis databases are kept apart. |
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
 //! | `request`, `updates`, `lifetime` | What a caller can ask of a write, and the result. |
 //! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what older nodes lack. |
 //! | `write_queue`, `forwarder`, `primary_clocks` | How a write is sent to its primary. |
 //! | `scan` | How the keys of all members are read. |
 
+pub(crate) mod databases;
 pub mod features;
 pub(crate) mod forwarder;
 pub mod lifetime;

@@ -245,8 +245,8 @@ impl StoreStatus {
         counts.sum::<i64>().max(fullest) as u64
     }
 
-    /// Returns true if the number of keys is an estimate. That has two possible causes. A node with many keys only
-    /// estimates for how many it is the primary, and during a rebalance a primary may not have all its keys yet.
+    /// Returns true if the number of keys is an estimate. That has two possible causes. An older node with many
+    /// keys only estimates for how many it is the primary, and during a rebalance a primary may not have all its keys.
     pub fn are_keys_estimated(&self) -> bool {
         let has_many = self.stats().any(|stats| stats.keys > Some(COUNTED as i64));
         !self.is_whole() || has_many && !self.has_each_all_keys()

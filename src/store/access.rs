@@ -6,12 +6,15 @@ use std::time::Duration;
 use super::rebalance::ReadRoute;
 use super::replica_reads::ForwardedRead;
 use super::store::Store;
+pub(crate) use super::table::Count;
 use super::writing::writer::{OpenWrite, Writer, Written};
 use crate::base::batches::fitting;
 use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{KeyPage, KeyRange, ListedKey};
+use crate::diststore::{KeyPage, KeyRange, ListedKey, RingKeys};
 use crate::node::Node;
+use crate::protocol::databases::DATABASES;
+use crate::protocol::features::Feature;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
@@ -225,7 +228,7 @@ impl Store {
 
     /// Lists a part of the keys that start with `prefix`, and returns the position of the next part, if there
     /// is one. The first position is 0. A position means the same at every node and at any time, so a key that
-    /// exists throughout a walk over all parts is listed exactly once.
+    /// exists throughout a walk over all parts is listed exactly once. An empty prefix covers all databases.
     pub(crate) fn list_part(
         &self,
         prefix: &[u8],
@@ -259,5 +262,26 @@ impl Store {
         limit: i32,
     ) -> Result<KeyPage, StoreError> {
         self.lister.list_keys(prefix, first, limit)
+    }
+
+    /// Returns up to `limit` keys that start with `prefix`, in ring order from `first` on.
+    pub(crate) fn list_from(
+        &self,
+        first: Key<'_>,
+        prefix: &[u8],
+        limit: usize,
+    ) -> Result<RingKeys, StoreError> {
+        self.lister.list_from(first, prefix, limit)
+    }
+
+    /// Counts the keys of each database in the whole cluster, without a scan.
+    pub(crate) fn count_keys(&self, deadline: Instant) -> Result<[Count; DATABASES], StoreError> {
+        self.require_databases()?;
+        self.lister.count_keys(deadline)
+    }
+
+    /// Checks that all members keep the databases apart, and support the two methods above. Never blocks.
+    pub(crate) fn require_databases(&self) -> Result<(), StoreError> {
+        self.view.require(Feature::Databases)
     }
 }

@@ -18,6 +18,7 @@ use super::sorted_scan::SortedScan;
 use crate::base::batches::fitting;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, KeyRange, ListedKey};
+use crate::protocol::databases::is_listed;
 use crate::sys::Instant;
 
 /// The limits on the size of a page. One key always fits.
@@ -138,7 +139,8 @@ fn list_unsorted(
     let mut selection = Selection::new(limits.keys_if_unsorted, limits.bytes);
     let range = KeyRange::new(prefix.to_vec(), cursor.to_vec(), None);
     let mut scan = NetworkScan::new(network, range, false);
-    while let Some(chunk) = scan.next_chunk(deadline())? {
+    while let Some(mut chunk) = scan.next_chunk(deadline())? {
+        chunk.keys.retain(|listed| is_listed(&listed.key, prefix));
         selection.add(chunk.keys);
         // Keys beyond the end cannot be part of this page, so the members need not send them.
         scan.range.limit = selection.end.clone();

@@ -60,7 +60,7 @@ pub trait Network: Sync {
 }
 
 /// Asks all members of a cluster the same question, in a placement in which they are all settled.
-pub(super) struct Members<'a, N> {
+pub(crate) struct Members<'a, N> {
     network: &'a N,
     /// The placement in which all members answered the previous question.
     placement: Option<Placement>,

@@ -9,6 +9,7 @@
 use super::network_scan::{Members, Network};
 use crate::base::error::Error;
 use crate::diststore::{KeyRange, ListedKey, SortedKeys, TStoreSyncClient};
+use crate::protocol::databases::is_listed;
 use crate::protocol::scan::pages::SMALL_PAGE;
 use crate::protocol::scan::pages::size;
 use crate::protocol::scan::pages::yield_to_clients;
@@ -75,7 +76,9 @@ impl<'a, N: Network> SortedScan<'a, N> {
             })
         })?;
         let is_busy = pages.iter().any(|page| page.busy);
-        let (keys, next) = merge(pages);
+        let (mut keys, next) = merge(pages);
+        // An older member does not tell the databases apart.
+        keys.retain(|listed| is_listed(&listed.key, self.prefix));
         self.next = next;
         if is_busy && self.next.is_some() && keys.iter().map(size).sum::<usize>() >= LARGE_STEP {
             yield_to_clients(processor_time_before);

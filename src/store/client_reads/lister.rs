@@ -1,19 +1,21 @@
-//! `Lister`: collects a page of keys from all members, on behalf of a client.
+//! `Lister`: collects a page of keys, or their number, from all members, on behalf of a client.
 
 use std::sync::Arc;
 
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::KeyPage;
+use crate::diststore::{KeyPage, RingKeys, TStoreSyncClient};
+use crate::protocol::databases::DATABASES;
 use crate::protocol::features::Feature;
-use crate::protocol::placement::Placement;
+use crate::protocol::placement::{Key, Placement};
 use crate::protocol::scan::list::{PageLimits, list};
-use crate::protocol::scan::network_scan::Network;
+use crate::protocol::scan::network_scan::{Members, Network};
 use crate::protocol::types::{Client, call_deadline};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
+use crate::store::table::Count;
 use crate::sys::{Instant, Mutex};
 
 /// The maximum number of keys in a page that a node returns. It equals the longest list that a message may have.
@@ -95,6 +97,71 @@ impl Lister {
             return Err(RefusalKind::Unavailable.because(reason));
         };
         page_of(max_keys)
+    }
+
+    /// Returns up to `max_keys` keys of `prefix` in ring order, from `first` on. All members must support
+    /// [`Feature::Databases`].
+    pub fn list_from(
+        &self,
+        first: Key<'_>,
+        prefix: &[u8],
+        max_keys: usize,
+    ) -> Result<RingKeys, StoreError> {
+        // Neighbours on the ring mostly have the same primary, so any member may have to fill the whole page.
+        let limit = max_keys.min(MAX_PAGE_KEYS) as i32;
+        let pages = self.ask_all(call_deadline(), |member, id| {
+            member.scan_from(
+                id,
+                first.point as i32,
+                first.bytes.into(),
+                prefix.into(),
+                limit,
+            )
+        })?;
+        let ends = pages.iter().filter_map(|page| page.next_key.as_deref());
+        let end = ends.map(Key::new).min();
+        let mut keys = Vec::new();
+        for page in &pages {
+            let of_page = page.keys.iter().map(|key| Key::new(key));
+            keys.extend(of_page.take_while(|key| end.is_none_or(|end| *key < end)));
+        }
+        keys.sort();
+        let next = keys.get(max_keys).copied().or(end);
+        let keys = keys.iter().take(max_keys).map(|key| key.bytes.to_vec());
+        Ok(RingKeys::new(
+            keys.collect(),
+            next.map(|key| key.bytes.to_vec()),
+        ))
+    }
+
+    /// Counts the keys of each database, with their expiries as dates. All members must support
+    /// [`Feature::Databases`].
+    pub fn count_keys(&self, deadline: Instant) -> Result<[Count; DATABASES], StoreError> {
+        let mut totals = [Count::default(); DATABASES];
+        for counts in self.ask_all(deadline, |member, id| member.count_keys(id))? {
+            for (total, count) in totals.iter_mut().zip(counts) {
+                let date = self.view.node.date_of(count.average_expiry.unwrap_or(0));
+                total.add(Count {
+                    keys: count.keys,
+                    expiring: count.expiring,
+                    expiries: i128::from(date) * i128::from(count.expiring),
+                });
+            }
+        }
+        Ok(totals)
+    }
+
+    /// Calls all members with the id of a placement in which they are settled.
+    fn ask_all<T: Send>(
+        &self,
+        deadline: Instant,
+        call: impl Fn(&mut Client, i64) -> thrift::Result<T> + Sync,
+    ) -> Result<Vec<T>, StoreError> {
+        self.guard.admit_call()?;
+        let answers = Members::new(self).ask(deadline, |lister, member, placement| {
+            lister.call(member, |client| call(client, placement.id() as i64))
+        });
+        answers.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
     }
 }
 

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{KeyRange, ListedKey, ScannedKeys, SortedKeys};
+use crate::diststore::{KeyCount, KeyRange, ListedKey, RingKeys, ScannedKeys, SortedKeys};
+use crate::protocol::databases::is_listed;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::pages::OVERHEAD;
 use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
@@ -24,7 +25,7 @@ use crate::store::table::{Row, Span};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
 
-/// Answers `scan` and `scan_sorted` calls. Shared between threads.
+/// Answers the calls that scan or count keys. Shared between threads.
 pub(crate) struct Scanner {
     view: Arc<View>,
     storage: Arc<Storage>,
@@ -78,6 +79,10 @@ impl Scanner {
             if !row.may_have_value() || !span.contains(row.key().bytes) {
                 return None;
             }
+            // A scan without a prefix is how dumps read all databases.
+            if !span.prefix.is_empty() && !is_listed(row.key().bytes, span.prefix) {
+                return None;
+            }
             size_if_primary(&routing, row, with_values)
         };
         let table = &self.storage.table;
@@ -115,6 +120,41 @@ impl Scanner {
         self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, with_values);
         Ok(SortedKeys::new(listed, page.next, is_busy))
+    }
+
+    /// Works like [`scan`](Scanner::scan), but returns up to `max_keys` keys of `prefix` from `first` on.
+    pub fn scan_from(
+        &self,
+        placement_id: u64,
+        first: Key<'_>,
+        prefix: &[u8],
+        max_keys: usize,
+    ) -> thrift::Result<RingKeys> {
+        let routing = self.settled_in(placement_id)?;
+        let select = |row: &Row<'_>| {
+            if !row.may_have_value() || !is_listed(row.key().bytes, prefix) {
+                return None;
+            }
+            size_if_primary(&routing, row, false)
+        };
+        let (mut page, next) = self
+            .storage
+            .table
+            .page_from(first, (max_keys, PAGE), select);
+        self.drop_expired(&mut page.entries, &mut page.pending)?;
+        self.check_page(placement_id, &page.pending)?;
+        let keys = page.entries.into_iter().map(|(key, _)| key);
+        Ok(RingKeys::new(keys.collect(), next))
+    }
+
+    /// Counts the keys that a [`scan`](Scanner::scan) would return, by database.
+    pub fn count_keys(&self, placement_id: u64) -> thrift::Result<Vec<KeyCount>> {
+        let routing = self.settled_in(placement_id)?;
+        let counts = self.storage.table.census(routing.current(), routing.me());
+        self.check_page(placement_id, &[])?;
+        Ok(counts
+            .map(|count| KeyCount::new(count.keys, count.expiring, count.average_expiry()))
+            .into())
     }
 
     /// Deletes the expired values among the `entries` of a page, as a fetch would, and removes them from the page.

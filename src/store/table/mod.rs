@@ -8,10 +8,11 @@
 //! committed (see `storage::pending_writes`).
 //!
 //! A `stripe` stores its rows in `chunks`, and has a `point_index` and a `key_index`. Lookups and
-//! `pages` use the first index, and `sorted` pages use the second.
+//! `pages` use the first index, and `sorted` pages use the second. Its `census` counts its values.
 
 mod block;
 mod capacity;
+mod census;
 mod chunks;
 mod digests;
 mod key_index;
@@ -22,17 +23,20 @@ mod sorted;
 mod stripe;
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use self::chunks::Slot;
 use self::row::OVERHEAD;
 use self::stripe::Stripe;
+use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
-use crate::protocol::placement::Key;
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::Entry;
 use crate::sys::{Mutex, MutexGuard};
 
+pub(crate) use self::census::Count;
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub use self::pages::Page;
 pub use self::row::Tombstone;
@@ -322,6 +326,24 @@ impl Table {
         // The product would overflow a `usize` of 32 bits.
         let rows = (rows.sum::<usize>() / PROBES) as u64;
         (rows * keys as u64 / (keys + tombstones) as u64) as usize
+    }
+
+    /// Returns the exact counts of the values that have this primary, by database.
+    pub(crate) fn census(
+        &self,
+        placement: &Arc<Placement>,
+        primary: &ProcessId,
+    ) -> [Count; DATABASES] {
+        let mut totals = [Count::default(); DATABASES];
+        for number in 0..STRIPES {
+            for (total, count) in totals
+                .iter_mut()
+                .zip(self.stripe(number).counts(placement, primary))
+            {
+                total.add(*count);
+            }
+        }
+        totals
     }
 
     /// Returns the number of keys with a value.

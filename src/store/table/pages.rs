@@ -5,11 +5,17 @@ use std::ops::RangeInclusive;
 use super::row::Row;
 use super::{BUCKETS, Table, bucket_at};
 use crate::protocol::placement::Key;
-use crate::protocol::stripes::{Cursor, STRIPES};
+use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::versions::Entry;
 
 /// The maximum number of keys scanned for one page, which bounds the time that a page takes.
 pub(super) const SCAN_LIMIT: usize = 50_000;
+
+/// Returns the number of rows after which a page of up to `max_keys` keys ends, even if it is not full. Keys of 32
+/// hexadecimal digits are not hashed, so a replica can hold long runs of them for which it is not the primary.
+pub(super) fn scan_limit(max_keys: usize) -> usize {
+    max_keys.saturating_mul(16).clamp(4_096, SCAN_LIMIT)
+}
 
 /// A batch of entries from a table, and the position at which the next batch starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -25,6 +31,15 @@ pub struct Page {
     pub same_in_range: Option<Vec<usize>>,
     /// Where the next page starts, or `None` if this is the last page.
     pub next: Option<Cursor>,
+}
+
+impl Page {
+    fn push(&mut self, row: &Row<'_>) {
+        self.entries.push((row.key().bytes.into(), row.entry()));
+        if !row.is_committed() {
+            self.pending.push((row.key().bytes.into(), row.version));
+        }
+    }
 }
 
 impl Table {
@@ -71,6 +86,41 @@ impl Table {
         self.collect_page(cursor, max_bytes, end, may_be_wanted, select)
     }
 
+    /// Like [`page_by`](Table::page_by), but starts with `first`, which need not be a key of the table, and selects up
+    /// to `max_keys` rows. Instead of a cursor, it returns the first key that the page does not cover.
+    pub(crate) fn page_from(
+        &self,
+        first: Key<'_>,
+        (max_keys, max_bytes): (usize, usize),
+        select: impl Fn(&Row<'_>) -> Option<usize>,
+    ) -> (Page, Option<Vec<u8>>) {
+        let (mut page, mut next, mut bytes, mut scanned) = (Page::default(), None, 0, 0);
+        let mut visit = |row: &Row<'_>| {
+            if page.entries.len() == max_keys
+                || bytes >= max_bytes
+                || scanned == scan_limit(max_keys)
+            {
+                next = Some(row.key().bytes.to_vec());
+                return false;
+            }
+            scanned += 1;
+            if let Some(size) = select(row) {
+                bytes += size;
+                page.push(row);
+            }
+            true
+        };
+        // A cursor can only point behind a key, so the first row is visited here.
+        let stripe = stripe_of(first);
+        let after = self.stripe(stripe).by_point_from(first).next().map(|row| {
+            visit(&row);
+            row.key().bytes.to_vec()
+        });
+        let stripe = if after.is_some() { stripe } else { stripe + 1 };
+        self.walk(&Cursor { stripe, after }, STRIPES, |_| true, visit);
+        (page, next)
+    }
+
     fn collect_page(
         &self,
         cursor: &Cursor,
@@ -86,10 +136,7 @@ impl Table {
             scanned += 1;
             if let Some(size) = select(row) {
                 bytes += size;
-                page.entries.push((row.key().bytes.into(), row.entry()));
-                if !row.is_committed() {
-                    page.pending.push((row.key().bytes.into(), row.version));
-                }
+                page.push(row);
             }
             bytes < max_bytes && scanned < SCAN_LIMIT && bucket_at(row.point) < end_bucket
         });

@@ -5,9 +5,11 @@
 //! left unread in any stripe is its *horizon*. All keys before the horizon have been seen, so the round returns
 //! them, and the next round starts at the horizon. Every key is thus returned by exactly one round.
 
-use super::pages::SCAN_LIMIT;
+use super::pages::scan_limit;
 use super::row::Row;
+use super::stripe::Stripe;
 use super::{LOCKED_SCAN, Table};
+use crate::protocol::databases::{AFTER_MARKER, MARKER};
 use crate::protocol::stripes::STRIPES;
 use crate::protocol::versions::{Entry, Value};
 
@@ -17,10 +19,6 @@ const FIRST_PER_STRIPE: usize = 4;
 
 /// Limits the rows that the last round of a page reads in vain.
 const LARGE_ROUND: usize = 4_096;
-
-/// A page ends after this many rows have been scanned for each key that it may hold. Keys of 32 hexadecimal digits are
-/// not hashed, so a replica can hold long runs of them for which it is not the primary.
-const SCANNED_PER_KEY: usize = 16;
 
 /// The keys that start with `prefix`, from `first` (inclusive) up to `limit` (exclusive).
 #[derive(Debug, Clone, Copy, Default)]
@@ -80,9 +78,6 @@ impl Table {
     ) -> SortedPage {
         let mut page = SortedPage::default();
         let (mut bytes, mut scanned, mut per_stripe) = (0, 0, FIRST_PER_STRIPE);
-        let scan_limit = max_keys
-            .saturating_mul(SCANNED_PER_KEY)
-            .clamp(LARGE_ROUND, SCAN_LIMIT);
         let is_full =
             |page: &SortedPage, bytes| page.entries.len() >= max_keys || bytes >= max_bytes;
         loop {
@@ -98,7 +93,7 @@ impl Table {
             }
             page.next = round.horizon;
             scanned += round.scanned;
-            if page.next.is_none() || is_full(&page, bytes) || scanned >= scan_limit {
+            if page.next.is_none() || is_full(&page, bytes) || scanned >= scan_limit(max_keys) {
                 return page;
             }
             if round.scanned < LARGE_ROUND {
@@ -118,7 +113,7 @@ impl Table {
         let mut horizon: Option<Vec<u8>> = None;
         for number in 0..STRIPES {
             let stripe = self.stripe(number);
-            for (nth, row) in stripe.by_key_from(span.first).enumerate() {
+            for (nth, row) in listed_rows(&stripe, span).enumerate() {
                 let key = row.key().bytes;
                 if !span.contains(key) || horizon.as_deref().is_some_and(|end| key >= end) {
                     break;
@@ -150,6 +145,19 @@ impl Table {
             scanned,
         }
     }
+}
+
+/// Returns the rows from the start of `span` on, ordered by key. In database 0, it jumps over the other databases.
+fn listed_rows<'a>(stripe: &'a Stripe, span: Span<'a>) -> impl Iterator<Item = Row<'a>> {
+    let mut rows = stripe.by_key_from(span.first);
+    std::iter::from_fn(move || {
+        let row = rows.next()?;
+        if span.prefix.starts_with(MARKER) || !row.key().bytes.starts_with(MARKER) {
+            return Some(row);
+        }
+        rows = stripe.by_key_from(AFTER_MARKER);
+        rows.next()
+    })
 }
 
 impl SortedPage {

@@ -1,10 +1,13 @@
 //! `Stripe`: the rows in one range of points, with an index by point and an index by key.
 
+use std::sync::Arc;
+
+use super::census::{Census, Count};
 use super::chunks::{Chunks, Slot};
 use super::key_index::KeyIndex;
 use super::point_index::{PointIndex, Position};
 use super::row::Row;
-use crate::protocol::placement::Key;
+use crate::protocol::placement::{Key, Placement, ProcessId};
 
 #[derive(Debug, Default)]
 pub(super) struct Stripe {
@@ -14,6 +17,7 @@ pub(super) struct Stripe {
     /// The rows that [may have a value](Row::may_have_value), ordered by key. Leaving out the tombstones keeps a
     /// listing from paying for the keys that were deleted in the last hour.
     by_key: KeyIndex,
+    census: Option<Box<Census>>,
 }
 
 impl Stripe {
@@ -53,6 +57,20 @@ impl Stripe {
         slots.map(|slot| self.rows.get(slot))
     }
 
+    /// Returns the counts of the values that have this primary, by database.
+    pub fn counts(&mut self, placement: &Arc<Placement>, primary: &ProcessId) -> &[Count] {
+        let known = self
+            .census
+            .take()
+            .filter(|census| census.is_for(placement, primary));
+        let census = known.unwrap_or_else(|| {
+            let mut census = Box::new(Census::new(placement, primary));
+            self.rows().for_each(|row| census.add(&row, 1));
+            census
+        });
+        &self.census.insert(census).counts
+    }
+
     /// Stores a row unless its key has a row with the same or a higher version. Before that, it passes the key's
     /// present row to `inspect`, whose result it returns.
     pub fn put_if_newer<T>(
@@ -72,6 +90,12 @@ impl Stripe {
 
     /// Stores a row. `found` is the result of searching for its key.
     fn put_at(&mut self, found: (Position, Option<Slot>), row: &Row<'_>) {
+        if let Some(census) = &mut self.census {
+            match found.1 {
+                Some(slot) => census.replace(&self.rows.get(slot), row),
+                None => census.add(row, 1),
+            }
+        }
         let key = row.key();
         let (slot, was_listed) = match found {
             (_, Some(slot)) => {
@@ -118,6 +142,9 @@ impl Stripe {
         let (position, Some(slot)) = self.search(key) else {
             return;
         };
+        if let Some(census) = &mut self.census {
+            census.add(&self.rows.get(slot), -1);
+        }
         // The row goes last, because the search in the index reads it.
         if self.rows.get(slot).may_have_value() {
             self.by_key.remove(slot, &self.rows);

@@ -316,6 +316,26 @@ impl StoreSyncHandler for StoreHandler {
             .wait_for_commits(&prefix, Place { log, position })?)
     }
 
+    fn handle_count_keys(&self, placement_id: i64) -> thrift::Result<Vec<wire::KeyCount>> {
+        self.scanner.count_keys(placement_id as u64)
+    }
+
+    fn handle_scan_from(
+        &self,
+        placement_id: i64,
+        point: i32,
+        first: Vec<u8>,
+        prefix: Vec<u8>,
+        limit: i32,
+    ) -> thrift::Result<wire::RingKeys> {
+        let first = Key {
+            point: point as u32,
+            bytes: &first,
+        };
+        self.scanner
+            .scan_from(placement_id as u64, first, &prefix, limit.max(1) as usize)
+    }
+
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
         let member = ProcessId::try_from(member).map_err(invalid)?;
         Ok(self.confirmations.confirm(&member, placement_id as u64))

@@ -177,12 +177,11 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     }
 }
 
-/// Counts the keys with a value for which this node is the primary. For a large table this is an estimate.
+/// Counts the keys with a value for which this node is the primary.
 fn primary_keys(store: &Store) -> usize {
     let routing = store.view.routing();
-    let (current, me) = (routing.current(), routing.me());
-    let is_primary = |point| current.is_primary(me, Key { bytes: b"", point });
-    store.storage.table.count(is_primary)
+    let counts = store.storage.table.census(routing.current(), routing.me());
+    counts.iter().map(|count| count.keys as usize).sum()
 }
 
 /// Counts the keys with a value for which this node is the first replica that is not `silent`. Without a quorum the

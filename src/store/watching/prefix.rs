@@ -8,6 +8,7 @@ use super::admission::{Admission, over_limit};
 use super::feed::Feed;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::ChangedKeys;
+use crate::protocol::databases::is_listed;
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
 use crate::store::storage::key_log::Place;
@@ -57,7 +58,8 @@ impl PrefixWaits {
         let feed = self.feed_of(prefix)?;
         loop {
             self.admission.check_open()?;
-            let news = feed.log.read(place, until);
+            let mut news = feed.log.read(place, until);
+            news.keys.retain(|key| is_listed(key, prefix));
             place = news.next;
             // A listing is of no use while the feed may still miss keys, and it would block during a rebalance.
             // The watcher skips this gap, because the feed adds another one when it becomes complete.

@@ -179,6 +179,9 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
         network partition. While a member lacks `scan_sorted`, every page walks through all keys.
 
+        The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
+        them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
+
         Parameters:
          - prefix
          - cursor
@@ -428,6 +431,30 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         Parameters:
          - pull
          - place
+
+        """
+        pass
+
+    def count_keys(self, placement_id):
+        """
+        Counts the keys for which this node is the primary, by database. It is refused like `scan`.
+
+        Parameters:
+         - placement_id
+
+        """
+        pass
+
+    def scan_from(self, placement_id, point, first, prefix, limit):
+        """
+        Works like `scan`, but starts with the key `first` at `point`, and returns at most `limit` keys.
+
+        Parameters:
+         - placement_id
+         - point
+         - first
+         - prefix
+         - limit
 
         """
         pass
@@ -921,6 +948,9 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
         The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
         network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+
+        The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
+        them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
 
         Parameters:
          - prefix
@@ -1740,6 +1770,86 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "pull_writes failed: unknown result")
 
+    def count_keys(self, placement_id):
+        """
+        Counts the keys for which this node is the primary, by database. It is refused like `scan`.
+
+        Parameters:
+         - placement_id
+
+        """
+        self.send_count_keys(placement_id)
+        return self.recv_count_keys()
+
+    def send_count_keys(self, placement_id):
+        self._oprot.writeMessageBegin('count_keys', TMessageType.CALL, self._seqid)
+        args = count_keys_args()
+        args.placement_id = placement_id
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_count_keys(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = count_keys_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "count_keys failed: unknown result")
+
+    def scan_from(self, placement_id, point, first, prefix, limit):
+        """
+        Works like `scan`, but starts with the key `first` at `point`, and returns at most `limit` keys.
+
+        Parameters:
+         - placement_id
+         - point
+         - first
+         - prefix
+         - limit
+
+        """
+        self.send_scan_from(placement_id, point, first, prefix, limit)
+        return self.recv_scan_from()
+
+    def send_scan_from(self, placement_id, point, first, prefix, limit):
+        self._oprot.writeMessageBegin('scan_from', TMessageType.CALL, self._seqid)
+        args = scan_from_args()
+        args.placement_id = placement_id
+        args.point = point
+        args.first = first
+        args.prefix = prefix
+        args.limit = limit
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_scan_from(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = scan_from_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "scan_from failed: unknown result")
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -1778,6 +1888,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["rebalance_status"] = Processor.process_rebalance_status
         self._processMap["pull"] = Processor.process_pull
         self._processMap["pull_writes"] = Processor.process_pull_writes
+        self._processMap["count_keys"] = Processor.process_count_keys
+        self._processMap["scan_from"] = Processor.process_scan_from
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -2653,6 +2765,58 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("pull_writes", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_count_keys(self, seqid, iprot, oprot):
+        args = count_keys_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = count_keys_result()
+        try:
+            result.success = self._handler.count_keys(args.placement_id)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("count_keys", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_scan_from(self, seqid, iprot, oprot):
+        args = scan_from_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = scan_from_result()
+        try:
+            result.success = self._handler.scan_from(args.placement_id, args.point, args.first, args.prefix, args.limit)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("scan_from", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4275,6 +4439,112 @@ class pull_writes_result(TBase):
 all_structs.append(pull_writes_result)
 pull_writes_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [RecentWrites, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class count_keys_args(TBase):
+    """
+    Attributes:
+     - placement_id
+
+    """
+
+    __slots__ = (
+        'placement_id',
+    )
+
+
+    def __init__(self, placement_id=None,):
+        self.placement_id = placement_id
+all_structs.append(count_keys_args)
+count_keys_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'placement_id', None, None, ),  # 1
+)
+
+
+class count_keys_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(count_keys_result)
+count_keys_result.thrift_spec = (
+    (0, TType.LIST, 'success', (TType.STRUCT, [KeyCount, None], False), None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class scan_from_args(TBase):
+    """
+    Attributes:
+     - placement_id
+     - point
+     - first
+     - prefix
+     - limit
+
+    """
+
+    __slots__ = (
+        'placement_id',
+        'point',
+        'first',
+        'prefix',
+        'limit',
+    )
+
+
+    def __init__(self, placement_id=None, point=None, first=None, prefix=None, limit=None,):
+        self.placement_id = placement_id
+        self.point = point
+        self.first = first
+        self.prefix = prefix
+        self.limit = limit
+all_structs.append(scan_from_args)
+scan_from_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'placement_id', None, None, ),  # 1
+    (2, TType.I32, 'point', None, None, ),  # 2
+    (3, TType.STRING, 'first', 'BINARY', None, ),  # 3
+    (4, TType.STRING, 'prefix', 'BINARY', None, ),  # 4
+    (5, TType.I32, 'limit', None, None, ),  # 5
+)
+
+
+class scan_from_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(scan_from_result)
+scan_from_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [RingKeys, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 fix_spec(all_structs)

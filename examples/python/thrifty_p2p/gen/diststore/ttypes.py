@@ -562,6 +562,51 @@ class SortedKeys(TBase):
         self.busy = busy
 
 
+class KeyCount(TBase):
+    """
+    The number of values in one database.
+
+    Attributes:
+     - keys
+     - expiring
+     - average_expiry: The average expiry of the values that have one, in cluster time.
+
+    """
+
+    __slots__ = (
+        'keys',
+        'expiring',
+        'average_expiry',
+    )
+
+
+    def __init__(self, keys=None, expiring=None, average_expiry=None,):
+        self.keys = keys
+        self.expiring = expiring
+        self.average_expiry = average_expiry
+
+
+class RingKeys(TBase):
+    """
+    A few of a node's keys, in the order of `Cursor`. The page can be empty without being the last.
+
+    Attributes:
+     - keys
+     - next_key: The first key that the page does not cover. It is absent in the last page.
+
+    """
+
+    __slots__ = (
+        'keys',
+        'next_key',
+    )
+
+
+    def __init__(self, keys=None, next_key=None,):
+        self.keys = keys
+        self.next_key = next_key
+
+
 class ServerStats(TBase):
     """
     The counters of a node's Thrift server since the node started.
@@ -1645,6 +1690,19 @@ SortedKeys.thrift_spec = (
     (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
     (2, TType.STRING, 'next_key', 'BINARY', None, ),  # 2
     (3, TType.BOOL, 'busy', None, None, ),  # 3
+)
+all_structs.append(KeyCount)
+KeyCount.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'keys', None, None, ),  # 1
+    (2, TType.I64, 'expiring', None, None, ),  # 2
+    (3, TType.I64, 'average_expiry', None, None, ),  # 3
+)
+all_structs.append(RingKeys)
+RingKeys.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+    (2, TType.STRING, 'next_key', 'BINARY', None, ),  # 2
 )
 all_structs.append(ServerStats)
 ServerStats.thrift_spec = (
