@@ -937,4 +937,13 @@ service Store extends locator.Locator {
     /** Works like `scan`, but starts with the key `first` at `point`, and returns at most `limit` keys. */
     RingKeys scan_from(1: i64 placement_id, 2: i32 point, 3: binary first, 4: binary prefix, 5: i32 limit)
         throws (1: Refused refused),
+    /**
+     * Waits until the earlier turns for a busy key have ended, and reads the key at its primary. The turn
+     * ends with the write `id`, or after `millis`. If it is exclusive, other writes must retry until then.
+     * A refusal only means that the caller must read the key in the ordinary way.
+     */
+    ReadResult take_turn(1: binary key, 2: WriteId id, 3: i32 millis, 4: bool is_exclusive)
+        throws (1: Refused refused),
+    /** Ends a turn whose write will not be made. */
+    void end_turn(1: binary key, 2: WriteId id),
 }

@@ -5,7 +5,7 @@ use super::glob;
 use super::reply::{MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted};
 use super::syntax::{integer, is};
 use crate::diststore::ListedKey;
-use crate::protocol::request::Terms;
+use crate::protocol::request::{Terms, WriteId};
 use crate::store::access::ClientWrite;
 use crate::store::store::Store;
 
@@ -103,6 +103,7 @@ pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
         key: listed.key,
         value: None,
         terms: Terms::write(None),
+        id: WriteId::UNASSIGNED,
     };
     let mut has_begun = false;
     let flushed = walk(store, b"", &mut |part| {

@@ -6,7 +6,7 @@ use super::operation::{ExpireIf, Expiry, Operation, SetIf, SetReply, flag};
 use super::reply::Reply;
 use crate::base::refusal::StoreError;
 use crate::protocol::lifetime::Lifetime;
-use crate::protocol::request::{Executed, Terms};
+use crate::protocol::request::{Executed, Terms, WriteId};
 use crate::store::Value;
 use crate::store::access::ClientWrite;
 use crate::store::store::Store;
@@ -94,5 +94,6 @@ pub(super) fn client_write(
         key: key.to_vec(),
         value,
         terms: Terms { lifetime, ..terms },
+        id: WriteId::UNASSIGNED,
     }
 }

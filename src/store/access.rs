@@ -7,6 +7,7 @@ use super::rebalance::ReadRoute;
 use super::replica_reads::ForwardedRead;
 use super::store::Store;
 pub(crate) use super::table::Count;
+pub(crate) use super::writing::turns::Turn;
 use super::writing::writer::{OpenWrite, Writer, Written};
 use crate::base::batches::fitting;
 use crate::base::collector::Collector;
@@ -18,7 +19,7 @@ use crate::protocol::features::Feature;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::request::{Terms, WriteRequest};
+use crate::protocol::request::{Terms, WriteId, WriteRequest};
 use crate::protocol::scan::network_scan::NetworkScan;
 use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::call_deadline;
@@ -37,6 +38,8 @@ pub(crate) struct ClientWrite {
     pub key: Vec<u8>,
     pub value: Option<Value>,
     pub terms: Terms,
+    /// This is `UNASSIGNED`, unless the write ends a [`Turn`].
+    pub id: WriteId,
 }
 
 impl ClientWrite {
@@ -49,6 +52,7 @@ impl ClientWrite {
         WriteRequest {
             // A write that was rolled back has had no effect, and its condition is checked again.
             may_restart: true,
+            id: self.id,
             ..request.with(self.terms)
         }
     }
@@ -177,6 +181,16 @@ impl Store {
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key)).collect();
         self.fetcher.read_for_client(&keys, deadline)
+    }
+
+    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read_some`](Store::read_some) can tell.
+    pub(crate) fn read_in_turn(&self, key: &[u8], turn: Turn) -> Option<Option<Entry>> {
+        self.turn_taker.take(key, turn)
+    }
+
+    /// Ends a turn whose write will not be made.
+    pub(crate) fn give_up_turn(&self, key: &[u8], turn: Turn) {
+        self.turn_taker.give_up(key, turn.write);
     }
 
     /// Returns true if [`Calls::write`] can take these writes. Otherwise they need [`write_all`](Store::write_all),

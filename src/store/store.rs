@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::client_reads::fetch::Fetcher;
 use super::client_reads::scan::Scanner;
+use super::client_reads::turn_taker::TurnTaker;
 use super::cluster::peers::Peers;
 use super::cluster::throttle::Throttle;
 use super::cluster::view::View;
@@ -65,6 +66,7 @@ pub struct Store {
     pub(super) fetcher: Arc<Fetcher>,
     pub(super) scanner: Scanner,
     pub(super) lister: Lister,
+    pub(super) turn_taker: TurnTaker,
     pub(super) watches: Watches,
     pub(super) members: Arc<Members>,
     pub(super) consensus: Arc<Consensus>,
@@ -110,6 +112,7 @@ impl Store {
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
+            turn_taker: TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members),
             puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),

@@ -176,15 +176,18 @@ impl Fetcher {
                 point,
                 bytes: &bytes,
             };
-            if let Some(entry) = answer
-                && fetcher.is_final_answer(key, entry.as_ref())
-                && fetcher.view.routing().returns() == returns
-            {
-                log_found(key.bytes, entry.as_ref());
-                return on_answer(Some(entry.map(|entry| fetcher.with_expiry_date(entry))));
-            }
-            on_answer(None);
+            on_answer(answer.and_then(|entry| fetcher.accept_forwarded(key, entry, returns)));
         })
+    }
+
+    /// Turns another replica's entry into the answer for a client, if that is possible at once. `returns` is the
+    /// routing's count of returns from before the read.
+    pub fn accept_forwarded(&self, key: Key<'_>, entry: Option<Entry>, returns: u64) -> Answer {
+        if self.is_final_answer(key, entry.as_ref()) && self.view.routing().returns() == returns {
+            log_found(key.bytes, entry.as_ref());
+            return Some(entry.map(|entry| self.with_expiry_date(entry)));
+        }
+        None
     }
 
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value

@@ -10,3 +10,4 @@
 pub(super) mod fetch;
 pub(super) mod lister;
 pub(super) mod scan;
+pub(super) mod turn_taker;

@@ -10,7 +10,8 @@ use crate::base::location::Location;
 use crate::diststore::StoreSyncClient;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{
-    Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, split_client,
+    Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, WAIT_TIMEOUTS,
+    split_client,
 };
 use crate::protocol::wire::refused;
 use crate::rpc::pool::Pool;
@@ -27,6 +28,8 @@ pub(crate) struct Peers {
     pub primaries: Arc<Pool<SplitStoreClient>>,
     /// Connections for forwarding reads and for replicating writes.
     pub owners: Arc<Pool<SplitStoreClient>>,
+    /// Connections for waiting for a turn.
+    pub turns: Pool<Client>,
     /// Connections for fetching pages of keys during a rebalance.
     pages: Pool<Client>,
     /// Connections for all other calls.
@@ -48,6 +51,7 @@ impl Peers {
                 StoreSyncClient::new,
                 PAGE_TIMEOUTS,
             ),
+            turns: Pool::new(dialer(), StoreSyncClient::new, WAIT_TIMEOUTS),
             calls: Pool::new(dialer(), StoreSyncClient::new, PEER_TIMEOUTS),
             silences: Mutex::default(),
         })
@@ -132,6 +136,7 @@ impl Peers {
         self.owners.close_all(location);
         self.pages.close_all(location);
         self.calls.close_all(location);
+        self.turns.close_all(location);
     }
 
     /// Aborts all page fetches that are in progress.

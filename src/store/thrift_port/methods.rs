@@ -16,6 +16,7 @@ use crate::protocol::wire::{
 };
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
+use crate::store::writing::turns::Turn;
 use crate::sys::Instant;
 
 /// How long a primary keeps a caller waiting for a pending write to commit. It is shorter than the reply timeout in
@@ -334,6 +335,28 @@ impl StoreSyncHandler for StoreHandler {
         };
         self.scanner
             .scan_from(placement_id as u64, first, &prefix, limit.max(1) as usize)
+    }
+
+    fn handle_take_turn(
+        &self,
+        key: Vec<u8>,
+        id: wire::WriteId,
+        millis: i32,
+        is_exclusive: bool,
+    ) -> thrift::Result<wire::ReadResult> {
+        self.storage.limits.check_sizes(key.len(), 0)?;
+        let turn = Turn {
+            write: id.into(),
+            length: Duration::from_millis(millis.max(0) as u64),
+            is_exclusive,
+        };
+        let answer = self.turn_taker.grant(&key, turn).map(to_read_result);
+        answer.ok_or_else(|| refused("this node cannot read the key at once"))
+    }
+
+    fn handle_end_turn(&self, key: Vec<u8>, id: wire::WriteId) -> thrift::Result<()> {
+        self.turn_taker.end(&key, id.into());
+        Ok(())
     }
 
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {

@@ -17,7 +17,8 @@
 //! A `RingClient` that can reach the primary does steps 2 and 3 itself, with the same queue and forwarder.
 //!
 //! Two more modules start writes. `expiry` deletes values whose time to live has passed, and `oneway_puts`
-//! executes the `put` call of the legacy protocol, which has no reply.
+//! executes the `put` call of the legacy protocol, which has no reply. With `turns`, nodes whose conditional writes
+//! keep failing get a fair chance.
 //!
 //! A primary holds the lock of a key while it calls other nodes. The other nodes take no key lock to answer
 //! those calls, so nodes cannot wait for each other in a cycle. A legacy node is the exception: it may forward
@@ -29,6 +30,7 @@ pub(super) mod expiry;
 pub(super) mod inbox;
 pub(super) mod oneway_puts;
 pub(super) mod primary;
+pub(crate) mod turns;
 pub(crate) mod writer;
 
 // A released path.

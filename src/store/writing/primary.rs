@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::batch::{LockedKey, TicketedKey, WriteBatch};
+use super::turns::Turns;
 use crate::base::refusal::RefusalKind;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, Executed, WriteReply, WriteRequest};
@@ -59,6 +60,7 @@ pub(crate) struct Primary {
     lookup: Arc<Lookup>,
     dedup: Arc<Deduplicator>,
     coordinator: Arc<Coordinator>,
+    pub turns: Arc<Turns>,
 }
 
 impl Primary {
@@ -79,6 +81,7 @@ impl Primary {
             lookup: lookup.clone(),
             dedup: dedup.clone(),
             coordinator: coordinator.clone(),
+            turns: Arc::default(),
         })
     }
 
@@ -104,6 +107,12 @@ impl Primary {
                 break;
             }
         }
+        let ended = requests
+            .iter()
+            .zip(&replies)
+            .filter(|(_, reply)| **reply != WriteReply::Pending);
+        self.turns
+            .end(ended.map(|(request, _)| (&request.key[..], request.id)));
         for (request, reply) in requests.iter().zip(&mut replies) {
             if let (Some(amount), WriteReply::Done(outcome)) = (request.amount(), &*reply) {
                 *reply = reply_to_increment(amount, self.dedup.with_number(request.id, *outcome));
@@ -146,7 +155,7 @@ impl Primary {
     }
 
     /// Groups the waiting requests by key and locks the keys. Omits the requests that are already being
-    /// executed, and the keys that could not be locked in time.
+    /// executed or must wait for an exclusive turn, and the keys that could not be locked in time.
     fn lock_keys<'a>(
         &self,
         requests: &'a [WriteRequest],
@@ -168,7 +177,10 @@ impl Primary {
         for same_key in sorted.chunk_by(|(one, _), (next, _)| one == next) {
             let (key, _) = same_key[0];
             if let Some(lock) = self.storage.locks.lock(key, deadline) {
-                let indexes = same_key.iter().map(|(_, index)| *index).collect();
+                let indexes = same_key.iter().map(|(_, index)| *index);
+                let indexes = indexes
+                    .filter(|index| !self.turns.defers(&requests[*index]))
+                    .collect();
                 keys.push(LockedKey { key, indexes, lock });
             }
         }

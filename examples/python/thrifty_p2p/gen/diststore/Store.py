@@ -459,6 +459,32 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def take_turn(self, key, id, millis, is_exclusive):
+        """
+        Waits until the earlier turns for a busy key have ended, and reads the key at its primary. The turn
+        ends with the write `id`, or after `millis`. If it is exclusive, other writes must retry until then.
+        A refusal only means that the caller must read the key in the ordinary way.
+
+        Parameters:
+         - key
+         - id
+         - millis
+         - is_exclusive
+
+        """
+        pass
+
+    def end_turn(self, key, id):
+        """
+        Ends a turn whose write will not be made.
+
+        Parameters:
+         - key
+         - id
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -1850,6 +1876,84 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "scan_from failed: unknown result")
 
+    def take_turn(self, key, id, millis, is_exclusive):
+        """
+        Waits until the earlier turns for a busy key have ended, and reads the key at its primary. The turn
+        ends with the write `id`, or after `millis`. If it is exclusive, other writes must retry until then.
+        A refusal only means that the caller must read the key in the ordinary way.
+
+        Parameters:
+         - key
+         - id
+         - millis
+         - is_exclusive
+
+        """
+        self.send_take_turn(key, id, millis, is_exclusive)
+        return self.recv_take_turn()
+
+    def send_take_turn(self, key, id, millis, is_exclusive):
+        self._oprot.writeMessageBegin('take_turn', TMessageType.CALL, self._seqid)
+        args = take_turn_args()
+        args.key = key
+        args.id = id
+        args.millis = millis
+        args.is_exclusive = is_exclusive
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_take_turn(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = take_turn_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "take_turn failed: unknown result")
+
+    def end_turn(self, key, id):
+        """
+        Ends a turn whose write will not be made.
+
+        Parameters:
+         - key
+         - id
+
+        """
+        self.send_end_turn(key, id)
+        self.recv_end_turn()
+
+    def send_end_turn(self, key, id):
+        self._oprot.writeMessageBegin('end_turn', TMessageType.CALL, self._seqid)
+        args = end_turn_args()
+        args.key = key
+        args.id = id
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_end_turn(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = end_turn_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -1890,6 +1994,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["pull_writes"] = Processor.process_pull_writes
         self._processMap["count_keys"] = Processor.process_count_keys
         self._processMap["scan_from"] = Processor.process_scan_from
+        self._processMap["take_turn"] = Processor.process_take_turn
+        self._processMap["end_turn"] = Processor.process_end_turn
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -2817,6 +2923,55 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("scan_from", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_take_turn(self, seqid, iprot, oprot):
+        args = take_turn_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = take_turn_result()
+        try:
+            result.success = self._handler.take_turn(args.key, args.id, args.millis, args.is_exclusive)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("take_turn", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_end_turn(self, seqid, iprot, oprot):
+        args = end_turn_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = end_turn_result()
+        try:
+            self._handler.end_turn(args.key, args.id)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("end_turn", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4546,6 +4701,98 @@ all_structs.append(scan_from_result)
 scan_from_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [RingKeys, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class take_turn_args(TBase):
+    """
+    Attributes:
+     - key
+     - id
+     - millis
+     - is_exclusive
+
+    """
+
+    __slots__ = (
+        'key',
+        'id',
+        'millis',
+        'is_exclusive',
+    )
+
+
+    def __init__(self, key=None, id=None, millis=None, is_exclusive=None,):
+        self.key = key
+        self.id = id
+        self.millis = millis
+        self.is_exclusive = is_exclusive
+all_structs.append(take_turn_args)
+take_turn_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRUCT, 'id', [WriteId, None], None, ),  # 2
+    (3, TType.I32, 'millis', None, None, ),  # 3
+    (4, TType.BOOL, 'is_exclusive', None, None, ),  # 4
+)
+
+
+class take_turn_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(take_turn_result)
+take_turn_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [ReadResult, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class end_turn_args(TBase):
+    """
+    Attributes:
+     - key
+     - id
+
+    """
+
+    __slots__ = (
+        'key',
+        'id',
+    )
+
+
+    def __init__(self, key=None, id=None,):
+        self.key = key
+        self.id = id
+all_structs.append(end_turn_args)
+end_turn_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRUCT, 'id', [WriteId, None], None, ),  # 2
+)
+
+
+class end_turn_result(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(end_turn_result)
+end_turn_result.thrift_spec = (
 )
 fix_spec(all_structs)
 del all_structs
