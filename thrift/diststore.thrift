@@ -296,6 +296,37 @@ struct RingKeys {
     2: optional binary next_key,
 }
 
+/** What one Redis port tells or asks the others. The name of a subscription starts with a byte for its kind. */
+enum BusTopic {
+    /** Delivers `body` to the subscribers of the channel `name`, and counts them. */
+    PUBLISH = 1,
+    /** Counts the subscribers that PUBLISH would reach. */
+    COUNT_RECEIVERS = 2,
+    /** Counts the subscriptions to exactly `name`. */
+    COUNT_SUBSCRIBERS = 3,
+    /** Counts the names that match the pattern `name`. Returns as many as fit, each after its 32-bit length. */
+    LIST_SUBSCRIPTIONS = 4,
+    /** Caches the script `body`. */
+    LOAD_SCRIPT = 5,
+    /** Returns the script whose SHA-1 is `name`. */
+    FIND_SCRIPT = 6,
+    FLUSH_SCRIPTS = 7,
+    /** Returns the key for which the SCAN cursor `name` stands. */
+    FIND_CURSOR = 8,
+}
+
+struct BusMessage {
+    1: required BusTopic topic,
+    2: required binary name,
+    3: required binary body,
+}
+
+/** A node without a Redis port, or one that does not know the topic, sets neither field. */
+struct BusAnswer {
+    1: optional i64 count,
+    2: optional binary data,
+}
+
 /** How far a node has come in the rebalance to its current placement. */
 enum Phase {
     /** The node sends new writes to the replicas of the new placement too. */
@@ -946,4 +977,10 @@ service Store extends locator.Locator {
         throws (1: Refused refused),
     /** Ends a turn whose write will not be made. */
     void end_turn(1: binary key, 2: WriteId id),
+    /**
+     * Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+     * The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
+     * A process of another generation drops them.
+     */
+    list<BusAnswer> deliver(1: i64 generation, 2: i64 link, 3: i64 first, 4: list<BusMessage> messages),
 }

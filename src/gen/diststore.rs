@@ -180,6 +180,83 @@ impl From<&UpdateKind> for i32 {
   }
 }
 
+/// What one Redis port tells or asks the others. The name of a subscription starts with a byte for its kind.
+#[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct BusTopic(pub i32);
+
+impl BusTopic {
+  /// Delivers `body` to the subscribers of the channel `name`, and counts them.
+  pub const PUBLISH: BusTopic = BusTopic(1);
+  /// Counts the subscribers that PUBLISH would reach.
+  pub const COUNT_RECEIVERS: BusTopic = BusTopic(2);
+  /// Counts the subscriptions to exactly `name`.
+  pub const COUNT_SUBSCRIBERS: BusTopic = BusTopic(3);
+  /// Counts the names that match the pattern `name`. Returns as many as fit, each after its 32-bit length.
+  pub const LIST_SUBSCRIPTIONS: BusTopic = BusTopic(4);
+  /// Caches the script `body`.
+  pub const LOAD_SCRIPT: BusTopic = BusTopic(5);
+  /// Returns the script whose SHA-1 is `name`.
+  pub const FIND_SCRIPT: BusTopic = BusTopic(6);
+  pub const FLUSH_SCRIPTS: BusTopic = BusTopic(7);
+  /// Returns the key for which the SCAN cursor `name` stands.
+  pub const FIND_CURSOR: BusTopic = BusTopic(8);
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::PUBLISH,
+    Self::COUNT_RECEIVERS,
+    Self::COUNT_SUBSCRIBERS,
+    Self::LIST_SUBSCRIPTIONS,
+    Self::LOAD_SCRIPT,
+    Self::FIND_SCRIPT,
+    Self::FLUSH_SCRIPTS,
+    Self::FIND_CURSOR,
+  ];
+}
+
+impl TSerializable for BusTopic {
+  #[allow(clippy::trivially_copy_pass_by_ref)]
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    o_prot.write_i32(self.0)
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<BusTopic> {
+    let enum_value = i_prot.read_i32()?;
+    Ok(BusTopic::from(enum_value))
+  }
+}
+
+impl From<i32> for BusTopic {
+  fn from(i: i32) -> Self {
+    match i {
+      1 => BusTopic::PUBLISH,
+      2 => BusTopic::COUNT_RECEIVERS,
+      3 => BusTopic::COUNT_SUBSCRIBERS,
+      4 => BusTopic::LIST_SUBSCRIPTIONS,
+      5 => BusTopic::LOAD_SCRIPT,
+      6 => BusTopic::FIND_SCRIPT,
+      7 => BusTopic::FLUSH_SCRIPTS,
+      8 => BusTopic::FIND_CURSOR,
+      _ => BusTopic(i)
+    }
+  }
+}
+
+impl From<&i32> for BusTopic {
+  fn from(i: &i32) -> Self {
+    BusTopic::from(*i)
+  }
+}
+
+impl From<BusTopic> for i32 {
+  fn from(e: BusTopic) -> i32 {
+    e.0
+  }
+}
+
+impl From<&BusTopic> for i32 {
+  fn from(e: &BusTopic) -> i32 {
+    e.0
+  }
+}
+
 /// How far a node has come in the rebalance to its current placement.
 #[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Phase(pub i32);
@@ -2141,6 +2218,166 @@ impl TSerializable for RingKeys {
     }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
+  }
+}
+
+//
+// BusMessage
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct BusMessage {
+  pub topic: BusTopic,
+  pub name: Vec<u8>,
+  pub body: Vec<u8>,
+}
+
+impl BusMessage {
+  pub fn new(topic: BusTopic, name: Vec<u8>, body: Vec<u8>) -> BusMessage {
+    BusMessage {
+      topic,
+      name,
+      body,
+    }
+  }
+}
+
+impl TSerializable for BusMessage {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<BusMessage> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<BusTopic> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = BusTopic::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bytes()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("BusMessage.topic", &f_1)?;
+    verify_required_field_exists("BusMessage.name", &f_2)?;
+    verify_required_field_exists("BusMessage.body", &f_3)?;
+    let ret = BusMessage {
+      topic: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      name: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      body: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 1))?;
+    self.topic.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.name)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
+    o_prot.write_bytes(&self.body)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// BusAnswer
+//
+
+/// A node without a Redis port, or one that does not know the topic, sets neither field.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct BusAnswer {
+  pub count: Option<i64>,
+  pub data: Option<Vec<u8>>,
+}
+
+impl BusAnswer {
+  pub fn new<F1, F2>(count: F1, data: F2) -> BusAnswer where F1: Into<Option<i64>>, F2: Into<Option<Vec<u8>>> {
+    BusAnswer {
+      count: count.into(),
+      data: data.into(),
+    }
+  }
+}
+
+impl TSerializable for BusAnswer {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<BusAnswer> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = BusAnswer {
+      count: f_1,
+      data: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.count {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.data {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for BusAnswer {
+  fn default() -> Self {
+    BusAnswer{
+      count: Some(0),
+      data: Some(Vec::new()),
+    }
   }
 }
 
@@ -6746,6 +6983,13 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn end_turn(&mut self, key: Vec<u8>, id: WriteId) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turn"))
   }
+  /// Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+  /// The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
+  /// A process of another generation drops them.
+  #[allow(unused_variables)]
+  fn deliver(&mut self, generation: i64, link: i64, first: i64, messages: Vec<BusMessage>) -> thrift::Result<Vec<BusAnswer>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method deliver"))
+  }
 }
 
 pub trait TStoreSyncClientMarker {}
@@ -7787,6 +8031,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn deliver(&mut self, generation: i64, link: i64, first: i64, messages: Vec<BusMessage>) -> thrift::Result<Vec<BusAnswer>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("deliver", TMessageType::Call, self.sequence_number());
+        let call_args = StoreDeliverArgs { generation, link, first, messages };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("deliver", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreDeliverResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -7956,6 +8227,13 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_end_turn(&self, key: Vec<u8>, id: WriteId) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turn"))
   }
+  /// Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+  /// The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
+  /// A process of another generation drops them.
+  #[allow(unused_variables)]
+  fn handle_deliver(&self, generation: i64, link: i64, first: i64, messages: Vec<BusMessage>) -> thrift::Result<Vec<BusAnswer>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method deliver"))
+  }
 }
 
 pub struct StoreSyncProcessor<H: StoreSyncHandler> {
@@ -8081,6 +8359,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_end_turn(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_end_turn(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_deliver(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_deliver(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -10276,6 +10557,43 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_deliver<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreDeliverArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_deliver(args.generation, args.link, args.first, args.messages) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("deliver", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreDeliverResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("deliver", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("deliver", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -10395,6 +10713,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "end_turn" => {
         self.process_end_turn(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "deliver" => {
+        self.process_deliver(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -15646,6 +15967,170 @@ impl StoreEndTurnResult {
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreDeliverArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreDeliverArgs {
+  generation: i64,
+  link: i64,
+  first: i64,
+  messages: Vec<BusMessage>,
+}
+
+impl StoreDeliverArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreDeliverArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<Vec<BusMessage>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_59 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
+          }
+          i_prot.read_list_end()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreDeliverArgs.generation", &f_1)?;
+    verify_required_field_exists("StoreDeliverArgs.link", &f_2)?;
+    verify_required_field_exists("StoreDeliverArgs.first", &f_3)?;
+    verify_required_field_exists("StoreDeliverArgs.messages", &f_4)?;
+    let ret = StoreDeliverArgs {
+      generation: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      link: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      first: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      messages: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.generation)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.link)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.first)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.messages.len() as i32))?;
+    for e in &self.messages {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreDeliverResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreDeliverResult {
+  result_value: Option<Vec<BusAnswer>>,
+}
+
+impl StoreDeliverResult {
+  fn ok_or(self) -> thrift::Result<Vec<BusAnswer>> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreDeliver"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreDeliverResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<BusAnswer>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_60 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
+          }
+          i_prot.read_list_end()?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreDeliverResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

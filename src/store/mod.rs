@@ -27,6 +27,7 @@
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
+//! | `bus` | Carries messages between the Redis ports of the members. |
 //! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
 //! | `client_reads`, `rebalance_driver`, `restart` | Answer reads and listings, move keys, and restart from disk. |
 //! | `directory_claim` | Refuses a second process of one node, and a copied directory that would join by accident. |
@@ -58,6 +59,7 @@
 // nodes cannot wait for each other in a cycle. `writing` describes the exception for legacy nodes.
 
 pub(crate) mod access;
+pub(crate) mod bus;
 mod client_reads;
 mod cluster;
 #[doc(hidden)]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::bus::Bus;
 use super::client_reads::fetch::Fetcher;
 use super::client_reads::scan::Scanner;
 use super::client_reads::turn_taker::TurnTaker;
@@ -66,6 +67,7 @@ pub struct Store {
     pub(super) fetcher: Arc<Fetcher>,
     pub(super) scanner: Scanner,
     pub(super) lister: Lister,
+    pub(crate) bus: Bus,
     pub(super) turn_taker: TurnTaker,
     pub(super) watches: Watches,
     pub(super) members: Arc<Members>,
@@ -113,6 +115,7 @@ impl Store {
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
             turn_taker: TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns),
+            bus: Bus::new(&view, &peers),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members),
             puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),

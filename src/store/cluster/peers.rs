@@ -30,6 +30,8 @@ pub(crate) struct Peers {
     pub owners: Arc<Pool<SplitStoreClient>>,
     /// Connections for waiting for a turn.
     pub turns: Pool<Client>,
+    /// Connections for the messages between Redis ports.
+    pub bus: Pool<Client>,
     /// Connections for fetching pages of keys during a rebalance.
     pages: Pool<Client>,
     /// Connections for all other calls.
@@ -52,6 +54,11 @@ impl Peers {
                 PAGE_TIMEOUTS,
             ),
             turns: Pool::new(dialer(), StoreSyncClient::new, WAIT_TIMEOUTS),
+            bus: Pool::new(
+                dialer().for_slow_links(),
+                StoreSyncClient::new,
+                PEER_TIMEOUTS,
+            ),
             calls: Pool::new(dialer(), StoreSyncClient::new, PEER_TIMEOUTS),
             silences: Mutex::default(),
         })
@@ -136,6 +143,7 @@ impl Peers {
         self.owners.close_all(location);
         self.pages.close_all(location);
         self.calls.close_all(location);
+        self.bus.close_all(location);
         self.turns.close_all(location);
     }
 

@@ -359,6 +359,16 @@ impl StoreSyncHandler for StoreHandler {
         Ok(())
     }
 
+    fn handle_deliver(
+        &self,
+        generation: i64,
+        link: i64,
+        first: i64,
+        messages: Vec<wire::BusMessage>,
+    ) -> thrift::Result<Vec<wire::BusAnswer>> {
+        Ok(self.bus.receive(generation, link, first, &messages))
+    }
+
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
         let member = ProcessId::try_from(member).map_err(invalid)?;
         Ok(self.confirmations.confirm(&member, placement_id as u64))

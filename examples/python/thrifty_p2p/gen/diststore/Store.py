@@ -485,6 +485,21 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def deliver(self, generation, link, first, messages):
+        """
+        Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+        The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
+        A process of another generation drops them.
+
+        Parameters:
+         - generation
+         - link
+         - first
+         - messages
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -1954,6 +1969,48 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         iprot.readMessageEnd()
         return
 
+    def deliver(self, generation, link, first, messages):
+        """
+        Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+        The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
+        A process of another generation drops them.
+
+        Parameters:
+         - generation
+         - link
+         - first
+         - messages
+
+        """
+        self.send_deliver(generation, link, first, messages)
+        return self.recv_deliver()
+
+    def send_deliver(self, generation, link, first, messages):
+        self._oprot.writeMessageBegin('deliver', TMessageType.CALL, self._seqid)
+        args = deliver_args()
+        args.generation = generation
+        args.link = link
+        args.first = first
+        args.messages = messages
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_deliver(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = deliver_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "deliver failed: unknown result")
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -1996,6 +2053,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["scan_from"] = Processor.process_scan_from
         self._processMap["take_turn"] = Processor.process_take_turn
         self._processMap["end_turn"] = Processor.process_end_turn
+        self._processMap["deliver"] = Processor.process_deliver
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -2972,6 +3030,29 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("end_turn", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_deliver(self, seqid, iprot, oprot):
+        args = deliver_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = deliver_result()
+        try:
+            result.success = self._handler.deliver(args.generation, args.link, args.first, args.messages)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("deliver", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4793,6 +4874,59 @@ class end_turn_result(TBase):
 
 all_structs.append(end_turn_result)
 end_turn_result.thrift_spec = (
+)
+
+
+class deliver_args(TBase):
+    """
+    Attributes:
+     - generation
+     - link
+     - first
+     - messages
+
+    """
+
+    __slots__ = (
+        'generation',
+        'link',
+        'first',
+        'messages',
+    )
+
+
+    def __init__(self, generation=None, link=None, first=None, messages=None,):
+        self.generation = generation
+        self.link = link
+        self.first = first
+        self.messages = messages
+all_structs.append(deliver_args)
+deliver_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'generation', None, None, ),  # 1
+    (2, TType.I64, 'link', None, None, ),  # 2
+    (3, TType.I64, 'first', None, None, ),  # 3
+    (4, TType.LIST, 'messages', (TType.STRUCT, [BusMessage, None], False), None, ),  # 4
+)
+
+
+class deliver_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(deliver_result)
+deliver_result.thrift_spec = (
+    (0, TType.LIST, 'success', (TType.STRUCT, [BusAnswer, None], False), None, ),  # 0
 )
 fix_spec(all_structs)
 del all_structs

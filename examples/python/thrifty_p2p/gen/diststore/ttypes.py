@@ -88,6 +88,43 @@ class UpdateKind(TBase):
     }
 
 
+class BusTopic(TBase):
+    """
+    What one Redis port tells or asks the others. The name of a subscription starts with a byte for its kind.
+
+    """
+    PUBLISH = 1
+    COUNT_RECEIVERS = 2
+    COUNT_SUBSCRIBERS = 3
+    LIST_SUBSCRIPTIONS = 4
+    LOAD_SCRIPT = 5
+    FIND_SCRIPT = 6
+    FLUSH_SCRIPTS = 7
+    FIND_CURSOR = 8
+
+    _VALUES_TO_NAMES = {
+        1: "PUBLISH",
+        2: "COUNT_RECEIVERS",
+        3: "COUNT_SUBSCRIBERS",
+        4: "LIST_SUBSCRIPTIONS",
+        5: "LOAD_SCRIPT",
+        6: "FIND_SCRIPT",
+        7: "FLUSH_SCRIPTS",
+        8: "FIND_CURSOR",
+    }
+
+    _NAMES_TO_VALUES = {
+        "PUBLISH": 1,
+        "COUNT_RECEIVERS": 2,
+        "COUNT_SUBSCRIBERS": 3,
+        "LIST_SUBSCRIPTIONS": 4,
+        "LOAD_SCRIPT": 5,
+        "FIND_SCRIPT": 6,
+        "FLUSH_SCRIPTS": 7,
+        "FIND_CURSOR": 8,
+    }
+
+
 class Phase(TBase):
     """
     How far a node has come in the rebalance to its current placement.
@@ -605,6 +642,49 @@ class RingKeys(TBase):
     def __init__(self, keys=None, next_key=None,):
         self.keys = keys
         self.next_key = next_key
+
+
+class BusMessage(TBase):
+    """
+    Attributes:
+     - topic
+     - name
+     - body
+
+    """
+
+    __slots__ = (
+        'topic',
+        'name',
+        'body',
+    )
+
+
+    def __init__(self, topic=None, name=None, body=None,):
+        self.topic = topic
+        self.name = name
+        self.body = body
+
+
+class BusAnswer(TBase):
+    """
+    A node without a Redis port, or one that does not know the topic, sets neither field.
+
+    Attributes:
+     - count
+     - data
+
+    """
+
+    __slots__ = (
+        'count',
+        'data',
+    )
+
+
+    def __init__(self, count=None, data=None,):
+        self.count = count
+        self.data = data
 
 
 class ServerStats(TBase):
@@ -1703,6 +1783,19 @@ RingKeys.thrift_spec = (
     None,  # 0
     (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
     (2, TType.STRING, 'next_key', 'BINARY', None, ),  # 2
+)
+all_structs.append(BusMessage)
+BusMessage.thrift_spec = (
+    None,  # 0
+    (1, TType.I32, 'topic', None, None, ),  # 1
+    (2, TType.STRING, 'name', 'BINARY', None, ),  # 2
+    (3, TType.STRING, 'body', 'BINARY', None, ),  # 3
+)
+all_structs.append(BusAnswer)
+BusAnswer.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'count', None, None, ),  # 1
+    (2, TType.STRING, 'data', 'BINARY', None, ),  # 2
 )
 all_structs.append(ServerStats)
 ServerStats.thrift_spec = (

@@ -1,0 +1,162 @@
+//! `Bus`: carries messages from the Redis port of one member to the ports of all members, and brings back the answers.
+//!
+//! Each member gets the messages of a sender in order, and at most once. The bus does not interpret them, and keeps
+//! nothing that a new or restarted member would have to catch up on. A `link` sends the messages for one member.
+
+mod link;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+pub(crate) use self::link::Answers;
+use self::link::Link;
+use super::cluster::peers::Peers;
+use super::cluster::view::View;
+use crate::base::collector::Collector;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::diststore::{BusAnswer, BusMessage};
+use crate::protocol::features::Feature;
+use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::placement::ProcessId;
+use crate::protocol::types::call_deadline;
+use crate::sys::{Instant, Mutex};
+
+/// A reply takes no further answers once they have this many bytes.
+const FULL_REPLY: usize = 64 * 1024;
+
+/// The bytes that a call or a reply needs in addition to its longest body.
+const OVERHEAD: usize = 256 * 1024;
+
+/// The most links whose progress a member remembers. It forgets the link that has been idle the longest.
+const MAX_LINKS: usize = 4096;
+
+/// Answers a message. It must not block.
+type Listener = Box<dyn Fn(&BusMessage) -> BusAnswer + Send + Sync>;
+
+/// Shared between threads.
+pub(crate) struct Bus {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    listener: OnceLock<Listener>,
+    /// The lock is held only to find, add or remove links.
+    links: Mutex<BTreeMap<ProcessId, Arc<Link>>>,
+    /// The number of the next message of each incoming link, and when the link was last used. The lock is held while
+    /// the listener runs, so that a repeated call cannot overtake the original.
+    expected: Mutex<BTreeMap<i64, (i64, Instant)>>,
+}
+
+impl Bus {
+    pub(super) fn new(view: &Arc<View>, peers: &Arc<Peers>) -> Bus {
+        Bus {
+            view: view.clone(),
+            peers: peers.clone(),
+            listener: OnceLock::new(),
+            links: Mutex::default(),
+            expected: Mutex::default(),
+        }
+    }
+
+    pub fn listen(&self, listener: impl Fn(&BusMessage) -> BusAnswer + Send + Sync + 'static) {
+        self.listener.get_or_init(|| Box::new(listener));
+    }
+
+    /// Returns the most bytes in the body of a message, or in the data of an answer.
+    pub fn max_body(&self) -> usize {
+        let max_message = self.view.node.endpoint().server().limits().max_message;
+        max_message.saturating_sub(OVERHEAD).min(MAX_VALUE)
+    }
+
+    /// Returns true if this node and the other members know of each other, and so get each other's messages.
+    pub fn is_connected(&self) -> bool {
+        self.view.routing().is_serving()
+    }
+
+    /// Waits until the bus [is connected](Bus::is_connected), for ten seconds at most.
+    pub fn wait_until_connected(&self) -> Result<(), StoreError> {
+        let deadline = call_deadline();
+        while !self.is_connected() {
+            if !self.view.pause_until(deadline) {
+                return Err(
+                    RefusalKind::Unavailable.because("this node has not joined its cluster yet")
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends messages to all members, including this one. Never blocks.
+    pub fn send(&self, messages: Vec<BusMessage>) -> Answers {
+        let messages: Vec<Arc<BusMessage>> = messages.into_iter().map(Arc::new).collect();
+        let links = self.links();
+        let answers = Collector::with_capacity(messages.len() * (links.len() + 1));
+        for link in links {
+            link.send(&messages, &answers);
+        }
+        for (index, message) in messages.iter().enumerate() {
+            answers.add_slot().fill(Some((index, self.answer(message))));
+        }
+        answers
+    }
+
+    /// Answers the first of the messages that another member has sent. They are numbered from `first` on.
+    pub(super) fn receive(
+        &self,
+        generation: i64,
+        link: i64,
+        first: i64,
+        messages: &[BusMessage],
+    ) -> Vec<BusAnswer> {
+        let mut expected = self.expected.lock();
+        // After a restart, a subscriber may already have got these messages from the previous process. After a return to
+        // the cluster, they could arrive behind newer ones.
+        let is_addressee = generation == self.view.node.generation();
+        let mut next = expected.get(&link).map_or(0, |(next, _)| *next);
+        let (mut answers, mut bytes) = (Vec::new(), 0);
+        for (number, message) in (first..i64::MAX).zip(messages) {
+            let mut answer = BusAnswer::new(None, None);
+            if is_addressee && number >= next {
+                (answer, next) = (self.answer(message), number + 1);
+            }
+            bytes += answer.data.as_ref().map_or(0, Vec::len);
+            answers.push(answer);
+            if bytes >= FULL_REPLY {
+                break;
+            }
+        }
+        expected.insert(link, (next, Instant::now()));
+        if expected.len() > MAX_LINKS
+            && let Some((&idlest, _)) = expected.iter().min_by_key(|(_, (_, used))| *used)
+        {
+            expected.remove(&idlest);
+        }
+        answers
+    }
+
+    fn answer(&self, message: &BusMessage) -> BusAnswer {
+        match self.listener.get() {
+            Some(listener) => listener(message),
+            None => BusAnswer::new(None, None),
+        }
+    }
+
+    /// Returns the links to the other members, except for the members that are known to be too old.
+    fn links(&self) -> Vec<Arc<Link>> {
+        let mut links = self.links.lock();
+        let routing = self.view.routing();
+        let mut current = Vec::new();
+        for member in routing.current().members() {
+            let level = routing.feature_levels().get(member);
+            if member.location != routing.me().location
+                && level.is_none_or(|level| Feature::Bus.is_in(*level))
+            {
+                let link = links.entry(member.clone());
+                current.push(
+                    link.or_insert_with(|| Link::new(&self.peers, member))
+                        .clone(),
+                );
+            }
+        }
+        links.retain(|_, link| Arc::strong_count(link) > 1);
+        current
+    }
+}
