@@ -45,6 +45,12 @@ pub(super) enum Reply {
     Text([u8; 3], Vec<u8>),
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
+    Set(Vec<Reply>),
+    Boolean(bool),
+    /// A floating-point number, as text.
+    Double(String),
+    /// An integer of any size, as text.
+    BigNumber(String),
 }
 
 /// The reply of a command that has succeeded, or the error reply of a command that has failed.
@@ -104,11 +110,21 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
-    /// Returns the size of the stored values that this reply keeps in memory.
+    /// Returns the bytes that this reply keeps in memory: stored values, computed strings and nested replies.
     pub fn stored_bytes(&self) -> usize {
+        let nested = |item: &Reply| size_of::<Reply>() + item.stored_bytes();
         match self {
             Reply::Stored(value, _) => value.len(),
-            Reply::Array(items) => items.iter().map(Reply::stored_bytes).sum(),
+            Reply::Bytes(bytes) | Reply::Text(_, bytes) => bytes.len(),
+            Reply::Status(Cow::Owned(text))
+            | Reply::Error(Cow::Owned(text))
+            | Reply::Double(text)
+            | Reply::BigNumber(text) => text.len(),
+            Reply::Array(items) | Reply::Set(items) => items.iter().map(nested).sum(),
+            Reply::Map(pairs) => pairs
+                .iter()
+                .map(|(name, value)| nested(name) + nested(value))
+                .sum(),
             _ => 0,
         }
     }
@@ -116,8 +132,15 @@ impl Reply {
     pub fn encode(&self, resp: Resp, sink: &mut impl Sink) {
         match (self, resp) {
             (Reply::Status(text), _) => put_line(b'+', text, sink),
-            // A line ending in an error would let a client's argument forge the next reply.
-            (Reply::Error(text), _) => put_line(b'-', &text.replace(['\r', '\n'], " "), sink),
+            (Reply::Error(text), _) => put_line(b'-', text, sink),
+            (Reply::Boolean(value), Resp::Two) => put_number(b':', i64::from(*value), sink),
+            (Reply::Boolean(true), Resp::Three) => sink.put(b"#t\r\n"),
+            (Reply::Boolean(false), Resp::Three) => sink.put(b"#f\r\n"),
+            (Reply::Double(text) | Reply::BigNumber(text), Resp::Two) => {
+                put_blob(b'$', text.as_bytes(), sink);
+            }
+            (Reply::Double(text), Resp::Three) => put_line(b',', text, sink),
+            (Reply::BigNumber(text), Resp::Three) => put_line(b'(', text, sink),
             (Reply::Integer(number), _) => put_number(b':', *number, sink),
             (Reply::Nil | Reply::NilArray, Resp::Three) => sink.put(b"_\r\n"),
             (Reply::Nil, Resp::Two) => sink.put(b"$-1\r\n"),
@@ -132,12 +155,8 @@ impl Reply {
             (Reply::Text(format, text), Resp::Three) => {
                 put_blob(b'=', &[&format[..], b":", text].concat(), sink);
             }
-            (Reply::Array(items), _) => {
-                put_number(b'*', items.len() as i64, sink);
-                for item in items {
-                    item.encode(resp, sink);
-                }
-            }
+            (Reply::Set(items), Resp::Three) => put_items(b'~', items, resp, sink),
+            (Reply::Array(items) | Reply::Set(items), _) => put_items(b'*', items, resp, sink),
             (Reply::Map(pairs), _) => {
                 match resp {
                     Resp::Two => put_number(b'*', 2 * pairs.len() as i64, sink),
@@ -174,8 +193,20 @@ pub(super) fn quoted(argument: &[u8]) -> Cow<'_, str> {
 
 fn put_line(marker: u8, text: &str, sink: &mut impl Sink) {
     sink.put(&[marker]);
-    sink.put(text.as_bytes());
+    // A line ending in the text would let a client's argument or a script forge the next reply.
+    if text.bytes().any(|byte| matches!(byte, b'\r' | b'\n')) {
+        sink.put(text.replace(['\r', '\n'], " ").as_bytes());
+    } else {
+        sink.put(text.as_bytes());
+    }
     sink.put(b"\r\n");
+}
+
+fn put_items(marker: u8, items: &[Reply], resp: Resp, sink: &mut impl Sink) {
+    put_number(marker, items.len() as i64, sink);
+    for item in items {
+        item.encode(resp, sink);
+    }
 }
 
 fn put_blob(marker: u8, bytes: &[u8], sink: &mut impl Sink) {
@@ -230,5 +261,16 @@ mod tests {
     #[test]
     fn an_error_is_always_one_line() {
         assert_eq!(encoded(&Reply::failure("a\r\n+OK")), "-ERR a  +OK\r\n");
+    }
+
+    #[test]
+    fn a_status_is_always_one_line() {
+        assert_eq!(encoded(&Reply::status("a\r\n+OK")), "+a  +OK\r\n");
+    }
+
+    #[test]
+    fn the_size_of_a_reply_includes_computed_bytes_and_nested_replies() {
+        let reply = Reply::fields(vec![("ab", Reply::Set(vec![Reply::string("cde")]))]);
+        assert_eq!(reply.stored_bytes(), 5 + 3 * size_of::<Reply>());
     }
 }
