@@ -1,0 +1,143 @@
+//! `Budget`: the time and memory that the running script may still use.
+//!
+//! A hook charges for Lua's instructions, and Rust functions charge for their own work. A stop is recorded here
+//! and raised as an error. Every function that catches errors asks the budget, and raises the stop again.
+//!
+//! An instruction cannot be interrupted, and may read all of the script's memory. A script can therefore overrun
+//! its time by `HOOK_INTERVAL` such instructions.
+
+use std::time::Duration;
+
+use mlua::{AppDataRefMut, Error, HookTriggers, Lua, Result, VmState};
+
+use crate::sys::Instant;
+
+/// The deepest nesting of a reply or a JSON document.
+pub(super) const MAX_DEPTH: usize = 200;
+
+/// The number of steps between two readings of the clock.
+const HOOK_INTERVAL: usize = 32;
+
+/// The number of bytes that can be copied or scanned in about the time of one instruction.
+const BYTES_PER_STEP: usize = 16;
+
+/// The limits of one run.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    pub time: Duration,
+    /// Roughly the number of instructions. It stops a script in the simulator, whose clock stands still meanwhile.
+    pub steps: u64,
+    /// The bytes in addition to what the interpreter holds already. Arguments, garbage and the reply count.
+    pub memory: usize,
+}
+
+/// Why a script did not run to its end. A script cannot catch any of these.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stopped {
+    /// The script ran out of time or steps.
+    Time,
+    Memory,
+    ByHost,
+}
+
+/// The account of the current run, which is kept in the Lua state.
+pub(super) struct Budget {
+    pub limits: Limits,
+    pub started: Instant,
+    pub stopped: Option<Stopped>,
+    /// The most memory that the Lua state may hold.
+    pub ceiling: usize,
+    steps: u64,
+    /// The number of steps at which the clock is read next.
+    next_reading: u64,
+}
+
+/// Makes Lua's instructions count, also in coroutines.
+pub(super) fn install(lua: &Lua) -> Result<()> {
+    let triggers = HookTriggers::new().every_nth_instruction(HOOK_INTERVAL as u32);
+    lua.set_global_hook(triggers, |lua, _| check(lua).map(|()| VmState::Continue))
+}
+
+/// Opens the account of a new run.
+pub(super) fn start(lua: &Lua, limits: Limits) {
+    lua.set_app_data(Budget {
+        limits,
+        started: Instant::now(),
+        stopped: None,
+        ceiling: lua.used_memory().saturating_add(limits.memory),
+        steps: 0,
+        next_reading: HOOK_INTERVAL as u64,
+    });
+}
+
+pub(super) fn of(lua: &Lua) -> AppDataRefMut<'_, Budget> {
+    lua.app_data_mut().expect("a run has started")
+}
+
+/// Stops the script, and returns the error to raise. The first reason is kept.
+pub(super) fn stop(lua: &Lua, reason: Stopped) -> Error {
+    of(lua).stopped.get_or_insert(reason);
+    Error::runtime("the script was stopped")
+}
+
+/// Charges for work, and fails if the script is stopped.
+pub(super) fn spend(lua: &Lua, steps: usize) -> Result<()> {
+    let mut budget = of(lua);
+    budget.steps += steps as u64;
+    let mut is_over = budget.stopped.is_some() || budget.steps > budget.limits.steps;
+    if budget.steps >= budget.next_reading {
+        budget.next_reading = budget.steps + HOOK_INTERVAL as u64;
+        is_over |= budget.started.elapsed() > budget.limits.time;
+    }
+    drop(budget);
+    if is_over {
+        return Err(stop(lua, Stopped::Time));
+    }
+    Ok(())
+}
+
+/// Charges for handling one value of this size.
+pub(super) fn spend_bytes(lua: &Lua, bytes: usize) -> Result<()> {
+    spend(lua, 4 + bytes / BYTES_PER_STEP)
+}
+
+/// Reads the clock, and fails if the script is stopped.
+pub(super) fn check(lua: &Lua) -> Result<()> {
+    spend(lua, HOOK_INTERVAL)
+}
+
+/// Stops the script unless it has room for this many more bytes.
+pub(super) fn require_room(lua: &Lua, bytes: usize) -> Result<()> {
+    if lua.used_memory().saturating_add(bytes) > of(lua).ceiling {
+        return Err(stop(lua, Stopped::Memory));
+    }
+    Ok(())
+}
+
+/// Charges for the arguments of a call. Each string counts as often as it is passed, and all must fit the limit.
+pub(super) fn admit_arguments(lua: &Lua, bytes: usize) -> Result<()> {
+    if bytes > of(lua).limits.memory {
+        return Err(stop(lua, Stopped::Memory));
+    }
+    spend_bytes(lua, bytes)
+}
+
+/// Stops the script if compiling a source of this length could take longer than the whole run may.
+pub(super) fn admit_source(lua: &Lua, length: usize) -> Result<()> {
+    // The compiler takes quadratic time for a chain such as `a or a or a`.
+    let worst_case = Duration::from_nanos((length as u64).pow(2) / 16);
+    if worst_case > of(lua).limits.time {
+        return Err(stop(lua, Stopped::Time));
+    }
+    spend(lua, length)
+}
+
+/// Appends to a buffer, which counts as the script's memory.
+pub(super) fn append(lua: &Lua, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
+    let length = buffer.len() + bytes.len();
+    if length > buffer.capacity() {
+        require_room(lua, length.max(2 * buffer.capacity()))?;
+    }
+    buffer.extend_from_slice(bytes);
+    spend_bytes(lua, bytes.len())
+}
