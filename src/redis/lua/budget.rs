@@ -12,8 +12,8 @@ use mlua::{AppDataRefMut, Error, HookTriggers, Lua, Result, VmState};
 
 use crate::sys::Instant;
 
-/// The deepest nesting of a reply or a JSON document.
-pub(super) const MAX_DEPTH: usize = 200;
+/// The deepest nesting of a reply or a JSON document. A level takes several KiB of stack in a debug build.
+pub(super) const MAX_DEPTH: usize = 128;
 
 /// The number of steps between two readings of the clock.
 const HOOK_INTERVAL: usize = 32;
@@ -51,6 +51,10 @@ pub(super) struct Budget {
     /// The number of steps at which the clock is read next.
     next_reading: u64,
 }
+
+/// The size of all errors that Rust functions have raised in a state. Their texts lie outside Lua's heap, and a
+/// script can keep them alive, so they are never assumed to be freed.
+struct ErrorBytes(usize);
 
 /// Makes Lua's instructions count, also in coroutines.
 pub(super) fn install(lua: &Lua) -> Result<()> {
@@ -130,6 +134,25 @@ pub(super) fn admit_source(lua: &Lua, length: usize) -> Result<()> {
         return Err(stop(lua, Stopped::Time));
     }
     spend(lua, length)
+}
+
+/// Charges for the texts of an error that a Rust function has raised.
+pub(super) fn charge_error(lua: &Lua, bytes: usize) -> Result<()> {
+    lua.set_app_data(ErrorBytes(error_bytes(lua) + bytes));
+    // A limit of 0 would mean no limit.
+    let ceiling = of(lua).ceiling.saturating_sub(bytes).max(1);
+    of(lua).ceiling = ceiling;
+    lua.set_memory_limit(ceiling)?;
+    require_room(lua, 0)
+}
+
+/// Returns the most memory that a state may be holding.
+pub(super) fn held_bytes(lua: &Lua) -> usize {
+    lua.used_memory() + error_bytes(lua)
+}
+
+fn error_bytes(lua: &Lua) -> usize {
+    lua.app_data_ref::<ErrorBytes>().map_or(0, |bytes| bytes.0)
 }
 
 /// Appends to a buffer, which counts as the script's memory.

@@ -16,6 +16,9 @@ use crate::redis::reply::{Reply, Resp};
 /// The most compiled functions in the cache.
 const MAX_FUNCTIONS: usize = 512;
 
+/// The number of anchored values at which they are released.
+const MAX_ANCHORS: usize = 1024;
+
 /// The most memory that an interpreter keeps between runs, including its cache and its garbage.
 const MAX_IDLE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -36,15 +39,19 @@ pub(in crate::redis) struct Arguments<'a> {
 pub(in crate::redis) struct Interpreter {
     functions: BTreeMap<Sha, Function>,
     run_in_sandbox: Function,
+    /// Keeps Rust's errors and functions from being collected while a script runs. Their finalizers would fail if
+    /// the script had used up its stack or its memory, and their memory would be lost for good.
+    anchors: Table,
     lua: Lua,
 }
 
 impl Interpreter {
     pub fn new() -> Result<Interpreter, Reply> {
-        let (lua, run_in_sandbox) = sandbox::create().map_err(error_reply)?;
+        let (lua, run_in_sandbox, anchors) = sandbox::create().map_err(error_reply)?;
         Ok(Interpreter {
             functions: BTreeMap::new(),
             run_in_sandbox,
+            anchors,
             lua,
         })
     }
@@ -77,12 +84,23 @@ impl Interpreter {
         let result = self.execute(script, arguments, host);
         let stopped = budget::of(&self.lua).stopped;
         self.shrink();
-        match (stopped, result) {
+        let outcome = match (stopped, result) {
             (Some(reason), _) => Err(reason),
             (None, Ok(reply)) => Ok(reply),
             (None, Err(error)) if is_out_of_memory(&error) => Err(Stopped::Memory),
             (None, Err(error)) => Ok(error_reply(error)),
+        };
+        // The errors that stop a script may not have been anchored.
+        if outcome.is_err() || self.anchors.raw_len() >= MAX_ANCHORS {
+            // This cannot fail while there is no memory limit.
+            let _ = self.anchors.clear().and_then(|()| self.lua.gc_collect());
         }
+        outcome
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_small(&self) -> bool {
+        self.lua.used_memory() <= MAX_IDLE_BYTES && self.functions.len() <= MAX_FUNCTIONS
     }
 
     fn execute(
@@ -138,7 +156,7 @@ impl Interpreter {
 
     /// Replaces a state that has grown large. A collection would only halve its stacks and buffers.
     fn shrink(&mut self) {
-        if self.lua.used_memory() > MAX_IDLE_BYTES
+        if budget::held_bytes(&self.lua) > MAX_IDLE_BYTES
             && let Ok(fresh) = Interpreter::new()
         {
             *self = fresh;

@@ -4,6 +4,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `tests` | Tests limits and isolation, and calls every function with generated arguments. |
 //! | `interpreter` | Compiles, caches and runs scripts. |
 //! | `sandbox`, `sandbox.lua` | Build the read-only globals, and guard Lua's own functions. |
 //! | `server`, `json`, `strings`, `numbers` | Implement `redis`, `cjson`, `bit`, and parts of `string` and `math`. |
@@ -36,6 +37,8 @@ mod sandbox;
 mod script;
 mod server;
 mod strings;
+#[cfg(test)]
+mod tests;
 
 pub(super) use self::budget::{Limits, Stopped};
 pub(super) use self::interpreter::{Arguments, Interpreter};

@@ -3,7 +3,7 @@
 -- The globals of this file are the original functions. Scripts see only what is put into `public`. Lua code is
 -- subject to the hook, so a loop in this file needs no limit of its own.
 
-local helpers = ...
+local helpers, anchors = ...
 
 local function copy(source)
     local result = {}
@@ -89,6 +89,7 @@ end
 
 -- Returns a caught error as scripts see it, with `place` instead of a line of this file. Raises a stop again.
 local function caught(problem, place)
+    if type(problem) == "userdata" then anchors[#anchors + 1] = problem end
     problem = helpers.caught(problem)
     if type(problem) ~= "string" then return problem end
     local _, last = search(problem, "^sandbox:%d+: ")
@@ -300,6 +301,7 @@ end
 
 -- Returns the script's result, or else nil, the message of its error and the line. Raises a stop.
 return function(script, keys, values, call_host)
+    anchors[#anchors + 1] = call_host
     public.KEYS, public.ARGV, redis.call, failed_line = keys, values, call_host, nil
     local ok, result = xpcall(script, note_line)
     public.KEYS, public.ARGV = false, false

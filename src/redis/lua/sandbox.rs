@@ -11,11 +11,9 @@ use super::{json, numbers, server, strings};
 /// The size of the 8000 stack slots that a C function may ask for.
 const MAX_FRAME_BYTES: usize = 128_000;
 
-/// The bytes that caught errors hold outside Lua's heap until they are collected.
-struct ErrorBytes(usize);
-
-/// Returns a new state, and the function at the end of `sandbox.lua`, which runs a script in that state.
-pub(super) fn create() -> Result<(Lua, Function)> {
+/// Returns a new state, the function of `sandbox.lua` that runs a script, and the list in which that function
+/// anchors the values that have a finalizer.
+pub(super) fn create() -> Result<(Lua, Function, Table)> {
     let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
     let lua = Lua::new_with(libraries, LuaOptions::new())?;
     let (globals, helpers, os) = (lua.globals(), helpers(&lua)?, lua.create_table()?);
@@ -29,7 +27,8 @@ pub(super) fn create() -> Result<(Lua, Function)> {
     numbers::replace_random(&lua, &globals.raw_get("math")?)?;
     strings::replace(&lua, &globals.raw_get("string")?, &helpers)?;
     let guards = lua.load(include_str!("sandbox.lua")).set_name("=sandbox");
-    let run = guards.call(helpers)?;
+    let anchors = lua.create_table()?;
+    let run = guards.call((helpers, &anchors))?;
     budget::install(&lua)?;
     // Lua creates these messages where nothing catches a failed allocation, which would end the process.
     // A string that exists already needs no allocation.
@@ -39,7 +38,7 @@ pub(super) fn create() -> Result<(Lua, Function)> {
         "error in error handling",
     ];
     lua.set_named_registry_value("messages", messages)?;
-    Ok((lua, run))
+    Ok((lua, run, anchors))
 }
 
 /// Resets everything that a script can change in the libraries.
@@ -67,11 +66,11 @@ fn helpers(lua: &Lua) -> Result<Table> {
 /// Returns the value that a script may see for a caught error, or fails if the error must not be caught.
 fn caught(call: &Call<'_>) -> Result<Value> {
     let lua = call.lua;
-    budget::check(lua)?;
     let error = match call.value(1) {
         Value::Error(error) => rust_error(lua, error)?,
         other => other.clone(),
     };
+    budget::check(lua)?;
     if let Value::String(message) = &error {
         // Lua 5.1 tells `pcall` of a failed allocation only by these texts. A script that imitates them stops itself.
         let message = message.as_bytes();
@@ -93,14 +92,7 @@ fn caught(call: &Call<'_>) -> Result<Value> {
 fn rust_error(lua: &Lua, error: &Error) -> Result<Value> {
     match error {
         Error::CallbackError { cause, traceback } => {
-            // Lua's collector does not know the size of the texts, and would let them pile up.
-            let earlier = lua.remove_app_data().map_or(0, |ErrorBytes(bytes)| bytes);
-            let bytes = earlier + traceback.len() + cause.to_string().len();
-            if bytes > budget::of(lua).limits.memory / 8 {
-                lua.gc_collect()?;
-            } else {
-                lua.set_app_data(ErrorBytes(bytes));
-            }
+            budget::charge_error(lua, traceback.len() + cause.to_string().len())?;
             rust_error(lua, cause)
         }
         Error::RuntimeError(message) => message.as_str().into_lua(lua),
